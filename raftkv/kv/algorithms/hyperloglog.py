@@ -8,10 +8,9 @@ estimate uses only operations that IEEE 754 defines exactly, so every node compu
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from functools import lru_cache
-from itertools import groupby
+from itertools import compress
 from math import inf, sqrt
 from typing import Final
 
@@ -41,9 +40,6 @@ _ZEROS_MAX: Final = 64
 
 # Estimates that are remembered, each with its string.
 _RECENT_ESTIMATES: Final = 128
-
-# Consecutive non-zero registers.
-_SET: Final = re.compile(rb"[^\0]+")
 
 _TOP_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
@@ -89,16 +85,21 @@ def registers_of(hll: bytes) -> bytearray:
     Raises:
         CommandError: The string is not a valid HyperLogLog.
     """
+    return _unpacked(hll[_HEADER_BYTES:]) if _is_dense(hll) else _all_of(_set_registers(hll))
+
+
+def _is_dense(hll: bytes) -> bool:
+    """Check the header, or raise `CommandError`."""
     encoding = hll[4] if len(hll) >= _HEADER_BYTES and hll[:4] == _MAGIC else -1
     if encoding not in (_DENSE, _SPARSE) or (encoding == _DENSE and len(hll) != _DENSE_BYTES):
         raise CommandError(NOT_A_HYPERLOGLOG)
-    if encoding == _DENSE:
-        return _unpacked(hll[_HEADER_BYTES:])
-    registers = bytearray()
-    for value, count in _runs(hll):
-        registers += bytes([value]) * count
-    if len(registers) != REGISTERS:
-        raise CommandError(CORRUPTED)
+    return encoding == _DENSE
+
+
+def _all_of(set_registers: dict[int, int]) -> bytearray:
+    registers = bytearray(REGISTERS)
+    for index, value in set_registers.items():
+        registers[index] = value
     return registers
 
 
@@ -119,16 +120,27 @@ def merged(hlls: Iterable[bytes]) -> bytes:
     return highest.to_bytes(REGISTERS, "little")
 
 
-def _runs(hll: bytes) -> Iterator[tuple[int, int]]:
-    """Yield (value, count) for each run of the sparse encoding."""
-    codes = iter(hll[_HEADER_BYTES:])
-    for code in codes:
+def _set_registers(hll: bytes) -> dict[int, int]:
+    """Decode the sparse encoding into the registers that are not zero, or raise `CommandError`."""
+    found: dict[int, int] = {}
+    position, size, index = _HEADER_BYTES, len(hll), 0
+    while position < size and index < REGISTERS:
+        code = hll[position]
+        position += 1
         if code & 0x80:
-            yield (code >> 2 & 31) + 1, (code & 3) + 1
+            found[index] = value = (code >> 2 & 31) + 1
+            for _ in range(code & 3):
+                index += 1
+                found[index] = value
         elif code & 0x40:
-            yield 0, ((code & 63) << 8 | next(codes, 0)) + 1
+            index += (code & 63) << 8 | (hll[position] if position < size else 0)
+            position += 1
         else:
-            yield 0, (code & 63) + 1
+            index += code
+        index += 1
+    if index != REGISTERS or position < size:
+        raise CommandError(CORRUPTED)
+    return found
 
 
 def _unpacked(packed: bytes) -> bytearray:
@@ -145,7 +157,7 @@ def _unpacked(packed: bytes) -> bytearray:
 
 def _packed(registers: bytes | bytearray) -> bytes:
     """Pack one byte per register into 6 bits each; the inverse of `_unpacked`."""
-    one, two, three, four = (bytes(registers[index::4]) for index in range(4))
+    one, two, three, four = [bytes(registers[index::4]) for index in range(4)]
     packed = bytearray(REGISTERS * 6 // 8)
     packed[::3] = _bitwise_or(one, two.translate(_TO_HIGH_2))
     packed[1::3] = _bitwise_or(two.translate(_HIGH_4_OF_6), three.translate(_TO_HIGH_4))
@@ -153,22 +165,22 @@ def _packed(registers: bytes | bytearray) -> bytes:
     return bytes(packed)
 
 
-def _table(change: Iterable[int]) -> bytes:
-    return bytes(value & 255 for value in change)
+def _table(mask: int, shift: int) -> bytes:
+    """Return a table for `translate` that masks each byte, and then shifts it to the left."""
+    return bytes([(byte & mask) << 8 + shift >> 8 & 255 for byte in range(256)])
 
 
-_BYTES: Final = range(256)
-_LOW_6: Final = _table(byte & 63 for byte in _BYTES)
-_HIGH_2: Final = _table(byte >> 6 for byte in _BYTES)
-_LOW_4: Final = _table((byte & 15) << 2 for byte in _BYTES)
-_HIGH_4: Final = _table(byte >> 4 for byte in _BYTES)
-_LOW_2: Final = _table((byte & 3) << 4 for byte in _BYTES)
-_HIGH_6: Final = _table(byte >> 2 for byte in _BYTES)
-_TO_HIGH_2: Final = _table(byte << 6 for byte in _BYTES)
-_HIGH_4_OF_6: Final = _table(byte >> 2 for byte in _BYTES)
-_TO_HIGH_4: Final = _table(byte << 4 for byte in _BYTES)
-_HIGH_2_OF_6: Final = _table(byte >> 4 for byte in _BYTES)
-_TO_HIGH_6: Final = _table(byte << 2 for byte in _BYTES)
+_LOW_6: Final = _table(63, 0)
+_HIGH_2: Final = _table(255, -6)
+_LOW_4: Final = _table(15, 2)
+_HIGH_4: Final = _table(255, -4)
+_LOW_2: Final = _table(3, 4)
+_HIGH_6: Final = _table(255, -2)
+_TO_HIGH_2: Final = _table(255, 6)
+_HIGH_4_OF_6: Final = _table(255, -2)
+_TO_HIGH_4: Final = _table(255, 4)
+_HIGH_2_OF_6: Final = _table(255, -4)
+_TO_HIGH_6: Final = _table(255, 2)
 
 
 def _bitwise_or(one: bytes, other: bytes) -> bytes:
@@ -179,20 +191,38 @@ def _bitwise_or(one: bytes, other: bytes) -> bytes:
 
 def encode_registers(registers: bytes | bytearray) -> bytes:
     """Encode registers as a HyperLogLog: sparse if that fits, otherwise dense."""
-    codes = bytearray()
-    end = 0
-    if REGISTERS - registers.count(0) <= _RUNS_BYTES_MAX and max(registers) <= _RUN_VALUE_MAX:
-        for found in _SET.finditer(registers):
-            if found.start() > end:
-                _add_run(codes, 0, found.start() - end)
-            for value, group in groupby(found[0]):
-                _add_run(codes, value, sum(1 for _ in group))
-            end = found.end()
-        if end < REGISTERS:
-            _add_run(codes, 0, REGISTERS - end)
-    if 0 < len(codes) <= _RUNS_BYTES_MAX:
-        return _MAGIC + bytes([_SPARSE, 0, 0, 0]) + _STALE_CACHE + codes
+    if REGISTERS - registers.count(0) > _RUNS_BYTES_MAX:
+        return _dense(registers)
+    return _encoded({index: registers[index] for index in compress(range(REGISTERS), registers)})
+
+
+def _dense(registers: bytes | bytearray) -> bytes:
     return _MAGIC + bytes([_DENSE, 0, 0, 0]) + _STALE_CACHE + _packed(registers)
+
+
+def _encoded(set_registers: dict[int, int]) -> bytes:
+    """Like `encode_registers`, given those that are not zero."""
+    if len(set_registers) > _RUNS_BYTES_MAX:
+        return _dense(_all_of(set_registers))
+    codes: list[int] = []
+    end = 0
+    for index in sorted(set_registers):
+        value = set_registers[index]
+        if value > _RUN_VALUE_MAX:
+            return _dense(_all_of(set_registers))
+        code = 0x80 | value - 1 << 2
+        if index > end:
+            _add_zeros(codes, index - end)
+        if codes and index == end and 0 <= codes[-1] - code < _RUN_MAX - 1:
+            codes[-1] += 1
+        else:
+            codes.append(code)
+        end = index + 1
+    if end < REGISTERS:
+        _add_zeros(codes, REGISTERS - end)
+    if len(codes) > _RUNS_BYTES_MAX:
+        return _dense(_all_of(set_registers))
+    return _MAGIC + bytes([_SPARSE, 0, 0, 0]) + _STALE_CACHE + bytes(codes)
 
 
 def updated(hll: bytes, elements: Iterable[bytes]) -> tuple[bytes, list[tuple[int, int]]] | None:
@@ -206,12 +236,10 @@ def updated(hll: bytes, elements: Iterable[bytes]) -> tuple[bytes, list[tuple[in
         CommandError: The string is not a valid HyperLogLog.
     """
     minimums = _register_minimums(elements)
-    if len(hll) != _DENSE_BYTES or hll[:5] != _MAGIC + bytes([_DENSE]):
-        registers = registers_of(hll)
-        grown = {index: value for index, value in minimums.items() if value > registers[index]}
-        for index, value in grown.items():
-            registers[index] = value
-        return (encode_registers(registers), []) if grown else None
+    if not _is_dense(hll):
+        held = _set_registers(hll)
+        grown = {index: value for index, value in minimums.items() if value > held.get(index, 0)}
+        return (_encoded(held | grown), []) if grown else None
     changed = bytearray(hll)
     spans: list[tuple[int, int]] = []
     for index, value in minimums.items():
@@ -229,15 +257,11 @@ def updated(hll: bytes, elements: Iterable[bytes]) -> tuple[bytes, list[tuple[in
     return bytes(changed), [(8, _HEADER_BYTES), *spans]
 
 
-def _add_run(codes: bytearray, value: int, count: int) -> None:
-    """Append the sparse encoding of a run of equal registers."""
-    while value and count > 0:
-        codes.append(0x80 | value - 1 << 2 | min(count, _RUN_MAX) - 1)
-        count -= _RUN_MAX
-    if not value and count <= _ZEROS_MAX:
-        codes.append(count - 1)
-    elif not value:
-        codes += bytes((0x40 | count - 1 >> 8, count - 1 & 255))
+def _add_zeros(codes: list[int], count: int) -> None:
+    """Append the sparse encoding of a run of registers that are zero."""
+    if count > _ZEROS_MAX:
+        codes.append(0x40 | count - 1 >> 8)
+    codes.append(count - 1 & 255)
 
 
 def estimate(registers: bytes | bytearray) -> int:
