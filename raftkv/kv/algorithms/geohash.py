@@ -21,13 +21,14 @@ EARTH_RADIUS: Final = 6372797.560856
 _BITS: Final = 26  # per coordinate
 # Greater than the score of any point, including those on the edges of the map.
 _HIGHEST: Final = 1 << 2 * _BITS + 2
+_EVEN_BITS: Final = 0x55555555555555
 _ALPHABET: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 
-_SINE: Final = tuple((-1) ** n / f for n, f in enumerate(
+_SINE: Final[tuple[float, ...]] = tuple((-1) ** n / f for n, f in enumerate(
     (6, 120, 5040, 362880, 39916800, 6227020800, 1307674368000, 355687428096000), 1))  # fmt: skip
-_COSINE: Final = tuple((-1) ** n / f for n, f in enumerate(
+_COSINE: Final[tuple[float, ...]] = tuple((-1) ** n / f for n, f in enumerate(
     (2, 24, 720, 40320, 3628800, 479001600, 87178291200, 20922789888000), 1))  # fmt: skip
-_ARC: Final = tuple((-1) ** n / (2 * n + 1) for n in range(1, 12))
+_ARC: Final[tuple[float, ...]] = tuple((-1) ** n / (2 * n + 1) for n in range(1, 12))
 
 
 class Point(NamedTuple):
@@ -124,13 +125,15 @@ def score_of(point: Point, latitude_max: float = LATITUDE_MAX) -> int:
 def point_of(score: float) -> Point:
     """Decode a sorted set score into the center point of its geohash cell."""
     number = 1 << 63 if isinf(score) else int(score) & (1 << 64) - 1
-    degrees = []
-    for part, highest in ((number >> 1, LONGITUDE_MAX), (number, LATITUDE_MAX)):
-        cell = _even_bits(part)
-        low = -highest + cell / (1 << _BITS) * (2 * highest)
-        high = -highest + (cell + 1) / (1 << _BITS) * (2 * highest)
-        degrees.append(max(-highest, min(highest, (low + high) / 2)))
-    return Point(*degrees)
+    return Point(_center(number >> 1, LONGITUDE_MAX), _center(number, LATITUDE_MAX))
+
+
+def _center(bits: int, highest: float) -> float:
+    """Return the coordinate at the center of the cell whose index is in the even bits."""
+    cell = _even_bits(bits)
+    low = -highest + cell / (1 << _BITS) * (2 * highest)
+    high = -highest + (cell + 1) / (1 << _BITS) * (2 * highest)
+    return max(-highest, min(highest, (low + high) / 2))
 
 
 def geohash_of(score: float) -> bytes:
@@ -139,6 +142,44 @@ def geohash_of(score: float) -> bytes:
     # 52 bits give ten characters of five bits.
     letters = [_ALPHABET[number >> 52 - 5 * end & 31] for end in range(1, 11)]
     return bytes([*letters, _ALPHABET[0]])
+
+
+def _degrees_around(center: Point, height: float, width: float) -> tuple[float, float]:
+    """Return how far a rectangle reaches in latitude and in longitude; the latter may be `inf`."""
+    # Add a margin, so that rounding cannot exclude a point.
+    up = height / EARTH_RADIUS * (180 / PI) * 1.000001 + 1e-9
+    south, north = center.latitude - up, center.latitude + up
+    narrowest = cosine(min(max(abs(south), abs(north)), 90.0) * (PI / 180))
+    reach = sine(min(width / EARTH_RADIUS, PI / 2) / 2)
+    aside = inf
+    if abs(south) < 90 and abs(north) < 90 and reach < narrowest:
+        share = reach / narrowest
+        aside = 2 * _arctangent(share, sqrt(1 - share * share)) * (180 / PI) * 1.000001 + 1e-9
+    return up, aside
+
+
+class Window:
+    """Tells from its score alone that a point of `ranges_around` lies outside the rectangle."""
+
+    def __init__(self, center: Point, height: float, width: float) -> None:
+        up, aside = _degrees_around(center, height, width)
+        self._south, self._north = _spread_bounds(center.latitude, up, LATITUDE_MAX)
+        self._west, self._east = _spread_bounds(center.longitude, aside, LONGITUDE_MAX)
+
+    def may_hold(self, score: float) -> bool:
+        number = int(score)
+        return (
+            self._south <= number & _EVEN_BITS <= self._north
+            and self._west <= number >> 1 & _EVEN_BITS <= self._east
+        )
+
+
+def _spread_bounds(middle: float, reach: float, highest: float) -> tuple[int, int]:
+    """Return the first and last cell within reach, with spread bits, which keep their order."""
+    if reach >= 90 or abs(middle) + reach >= highest:
+        return 0, _EVEN_BITS
+    first, last = _cell(middle - reach, highest, _BITS), _cell(middle + reach, highest, _BITS)
+    return _spread(first), _spread(last)
 
 
 def ranges_around(center: Point, height: float, width: float) -> list[tuple[int, int]]:
@@ -152,15 +193,8 @@ def ranges_around(center: Point, height: float, width: float) -> list[tuple[int,
     Returns:
         Ascending, disjoint ranges, each with an inclusive start and an exclusive end.
     """
-    # Add a margin, so that rounding cannot exclude a point.
-    up = height / EARTH_RADIUS * (180 / PI) * 1.000001 + 1e-9
+    up, aside = _degrees_around(center, height, width)
     south, north = center.latitude - up, center.latitude + up
-    narrowest = cosine(min(max(abs(south), abs(north)), 90.0) * (PI / 180))
-    reach = sine(min(width / EARTH_RADIUS, PI / 2) / 2)
-    aside = inf
-    if abs(south) < 90 and abs(north) < 90 and reach < narrowest:
-        share = reach / narrowest
-        aside = 2 * _arctangent(share, sqrt(1 - share * share)) * (180 / PI) * 1.000001 + 1e-9
     bits = _BITS
     while bits and (
         up * 2 > 2 * LATITUDE_MAX / (1 << bits) or aside * 2 > 2 * LONGITUDE_MAX / (1 << bits)

@@ -17,6 +17,7 @@ from raftkv.kv.algorithms.geohash import (
     LONGITUDE_MAX,
     PI,
     Point,
+    Window,
     distance,
     geohash_of,
     point_of,
@@ -120,8 +121,8 @@ def geopos(keyspace: Keyspace, command: Command) -> object:
 
 def _format_point(point: Point) -> Decimals:
     """Format longitude and latitude as Redis does."""
-    texts = ((b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in point)
-    return Decimals(b"0" if text == b"-0" else text for text in texts)
+    texts = [(b"%.17f" % degrees).rstrip(b"0").rstrip(b".") for degrees in point]
+    return Decimals([b"0" if text == b"-0" else text for text in texts])
 
 
 def geohash(keyspace: Keyspace, command: Command) -> object:
@@ -369,8 +370,11 @@ def _search(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Match]:
     reach = width if height is None else width / 2
     up = width if height is None else height / 2
     everywhere = PI * EARTH_RADIUS
+    window = Window(center, min(up, everywhere), min(reach, everywhere))
     for low, high in ranges_around(center, min(up, everywhere), min(reach, everywhere)):
         for score, member in value.part(value.count_below(low), value.count_below(high)):
+            if not window.may_hold(score):
+                continue
             point = point_of(score)
             metres = _distance_inside(center, point, reach, None if height is None else up)
             if metres is not None:
@@ -408,10 +412,10 @@ def geosearch(keyspace: Keyspace, command: Command) -> object:
     if not flags & _WITH_FLAGS:
         return [one.member for one in found]
     unit = _UNITS[search.unit]
-    with_distance, with_score, with_coordinates = (
+    with_distance, with_score, with_coordinates = [
         bool(flags & one)
         for one in (GeoFlag.WITH_DISTANCE, GeoFlag.WITH_SCORE, GeoFlag.WITH_COORDINATES)
-    )
+    ]
     result: list[object] = []
     for one in found:
         row: list[object] = [one.member]

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from raftkv.kv.algorithms.geohash import (
     LATITUDE_MAX,
     Point,
+    Window,
     cosine,
     distance,
     geohash_of,
@@ -40,6 +41,20 @@ def test_search_ranges_cover_every_point_within_the_radius(center, place, digits
 @given(PLACES)
 def test_score_round_trip_is_accurate_to_a_metre(place):
     assert distance(place, point_of(score_of(place))) < 1
+
+
+@given(PLACES, st.floats(-1, 1), st.floats(-1, 1), st.floats(-6, 2))
+def test_a_window_keeps_a_point_at_the_very_edge_of_a_circle(center, east, north, digits):
+    longitude = (center.longitude + east * 10**digits + 180) % 360 - 180
+    latitude = max(-LATITUDE_MAX, min(LATITUDE_MAX, center.latitude + north * 10**digits))
+    score = float(score_of(Point(longitude, latitude)))
+    metres = distance(center, point_of(score))
+    assert Window(center, metres, metres).may_hold(score)
+
+
+@pytest.mark.parametrize("place", [(13.42, 52.5), (13.38, 52.5), (13.4, 52.51), (13.4, 52.49)])
+def test_a_window_drops_a_point_just_beside_it(place):
+    assert not Window(Point(13.4, 52.5), 1000, 1000).may_hold(float(score_of(Point(*place))))
 
 
 def test_a_search_nearby_looks_at_few_places():
