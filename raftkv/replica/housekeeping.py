@@ -131,7 +131,9 @@ class Housekeeping:
     def _note_demand(self, ready: Ready, now_ms: int) -> None:
         """Record whether clients wait. If none does, let expiry go on in the next turn."""
         context, leads = self._context, self._core.is_leader
-        if ready.read_ticket or self._writes.batches.pending or self._incremental.pending:
+        if ready.read_ticket:
+            context.demand.note_request(now_ms)
+        elif self._writes.batches.pending or self._incremental.pending:
             context.demand.note(now_ms)
         elif not leads:
             context.demand.note_following(ready, now_ms)

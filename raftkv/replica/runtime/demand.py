@@ -24,11 +24,15 @@ class Demand:
     def __init__(self, heartbeat_ms: int) -> None:
         self.client_input: Callable[[], int] = lambda: 0
         self._heartbeat_ms = heartbeat_ms
-        self._input = self._replied_ms = self._idle_ms = 0
+        self._input = self._replied_ms = self._idle_ms = self._quiet_ms = 0
 
     def note(self, now_ms: int) -> None:
         """Record that a client waits."""
         self._idle_ms = now_ms + QUIET_MS
+
+    def note_request(self, now_ms: int) -> None:
+        """Record that a request has arrived, here or through another node."""
+        self._idle_ms = self._quiet_ms = now_ms + QUIET_MS
 
     def note_following(self, ready: Ready, now_ms: int) -> None:
         """Look at a follower's step. Rounds for reads differ from heartbeats only by their rate."""
@@ -41,8 +45,12 @@ class Demand:
 
     def is_idle(self, now_ms: int) -> bool:
         """Whether background work may go on without a pause."""
+        return self.is_quiet(now_ms) and now_ms >= self._idle_ms
+
+    def is_quiet(self, now_ms: int) -> bool:
+        """Whether no request has arrived lately; an earlier one may still be in progress."""
         received = self.client_input()
         if received != self._input:
             self._input = received
-            self.note(now_ms)
-        return now_ms >= self._idle_ms
+            self.note_request(now_ms)
+        return now_ms >= self._quiet_ms

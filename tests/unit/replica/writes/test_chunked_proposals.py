@@ -166,6 +166,28 @@ def sent_in_parts(round_trip_ms: int) -> tuple[int, int]:
     return now_ms, largest
 
 
+def chunks_of_large(*, beside_writer: bool) -> int:
+    """Return how many chunks a large value takes."""
+    cluster = upgraded()
+    asker, other, counts = Asker(cluster), Asker(cluster), [0]
+    system = leader_of(cluster).replica.store._keyspace.system
+    asker.ask(set_to(LARGE * 2))
+
+    def is_answered() -> bool:
+        if beside_writer and None not in other.answers:
+            other.ask(set_to(b"small"))
+        counts.extend(len(chunks) for _, chunks, _ in system.chunks.values())
+        return asker.answers == [["OK"]]
+
+    cluster.run_until(is_answered)
+    return max(counts)
+
+
+@pytest.mark.slow
+def test_chunks_grow_only_while_no_other_client_is_active() -> None:
+    assert chunks_of_large(beside_writer=True) > 2 * chunks_of_large(beside_writer=False)
+
+
 def test_chunks_are_small_unless_the_request_would_run_out_of_time() -> None:
     bytes_max = Limits().append_bytes_max
     assert sent_in_parts(round_trip_ms=2)[1] == bytes_max // 4
