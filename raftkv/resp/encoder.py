@@ -28,6 +28,7 @@ from raftkv.types import (
     Pairs,
     Table,
 )
+from raftkv.types.build import IS_COMPILED
 
 # Bulk strings of at least this size are not copied. The threshold is low enough that an MGET which
 # repeats one key as often as allowed cannot cause gigabytes of copies.
@@ -46,7 +47,7 @@ _BULK_HEADERS: Final = [b"$%d\r\n" % size for size in range(LARGE_BYTES)]
 _ARRAY_HEADERS: Final = [b"*%d\r\n" % size for size in range(_CHUNK_ELEMENTS)]
 # Below this, a whole number has the same digits as a double and as an integer.
 _WHOLE_BOUND: Final = 1e17
-# A shorter list is searched for nested lists faster by a loop than by `_are_scalars`.
+# A loop finds nested lists faster than `_are_scalars` in a shorter list, or if it is compiled.
 _FEW_ELEMENTS: Final = 16
 _are_scalars: Final = frozenset((bytes, int, float, str, type(None))).issuperset
 
@@ -110,7 +111,7 @@ def _element_count(value: list[Any]) -> int:
         count += len(items)
         if count > BULKY_ELEMENTS:
             break
-        if len(items) < _FEW_ELEMENTS or not _are_scalars(map(type, items)):
+        if IS_COMPILED or len(items) < _FEW_ELEMENTS or not _are_scalars(map(type, items)):
             for one in items:
                 if isinstance(one, list):
                     lists.append(one)

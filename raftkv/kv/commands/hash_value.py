@@ -126,7 +126,9 @@ class Hash(Collection):
             return packed_map.flattened(self.root)
         items: list[bytes] = []
         for leaf in persistent_map.leaves(self.root):
-            items += chain.from_iterable(leaf.items())
+            first = len(items)
+            items += [b""] * (2 * len(leaf))
+            items[first::2], items[first + 1 :: 2] = leaf, leaf.values()
         return items
 
     # ------------------------------------------------------------ changing
