@@ -15,7 +15,7 @@ from math import inf, sqrt
 from typing import Final
 
 from raftkv.errors import CommandError
-from raftkv.kv.algorithms.interruptible import dict_from_keys
+from raftkv.kv.algorithms.interruptible import dict_from_keys, in_order
 
 NOT_A_HYPERLOGLOG: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 CORRUPTED: Final = "INVALIDOBJ Corrupted HLL object detected"
@@ -206,7 +206,7 @@ def _encoded(set_registers: dict[int, int]) -> bytes:
         return _dense(_all_of(set_registers))
     codes: list[int] = []
     end = 0
-    for index in sorted(set_registers):
+    for index in in_order(set_registers):
         value = set_registers[index]
         if value > _RUN_VALUE_MAX:
             return _dense(_all_of(set_registers))

@@ -109,7 +109,8 @@ def charged(keyspace: Keyspace, entries: list[StreamEntry]) -> list[StreamEntry]
     """Count `entries` against the result size limit, and return them."""
     size = 0
     for _, _, fields in entries:
-        size += sum(map(len, fields))
+        for one in fields:
+            size += len(one)
     charge(keyspace, len(entries), size)
     return entries
 
