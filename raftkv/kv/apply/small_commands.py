@@ -15,6 +15,7 @@ from raftkv.kv.apply.exactly_once import ONCE_HEAD
 from raftkv.kv.apply.transactions import commands_inside, compared_keys
 from raftkv.kv.catalog.opcodes import Command, Opcode, TrimKind
 from raftkv.kv.commands.operation import Cost
+from raftkv.kv.commands.streams.value import Stream
 from raftkv.kv.state.entries import VALUE, Entry
 
 # The limits of a log entry bound a batch of `SMALL` commands. For `LINEAR`, `are_light` decides.
@@ -50,6 +51,7 @@ _EVAL: Final = int(Opcode.EVAL)
 _LEASE_REVOKE: Final = int(Opcode.LEASE_REVOKE)
 _ONCE: Final = int(Opcode.ONCE)
 _POP_TRACED: Final = int(Opcode.POP_TRACED)
+_RESTORE: Final = int(Opcode.RESTORE)
 _SETBIT: Final = int(Opcode.SETBIT)
 _TXN: Final = int(Opcode.TXN)
 _XADD: Final = int(Opcode.XADD)
@@ -86,6 +88,10 @@ def _cost_by_operands(command: Command) -> int:
         return cost
     if IRREGULAR.exist and opcode in _MAP_WRITES:
         return UNKNOWN
+    if opcode == _RESTORE:
+        # It does what a write with as many operands as the value has bytes would do to a new key.
+        is_small = len(command[-1]) <= OPERANDS_MAX and command[-2] != Stream.type_code
+        return SMALL if is_small and not IRREGULAR.exist else UNKNOWN
     if opcode in LIMIT_POSITIONS:
         count = command[LIMIT_POSITIONS[opcode]] or 0
         if opcode not in KEY_POSITIONS:
@@ -127,6 +133,9 @@ def are_light(
                 continue
             for command in _linear_in(outer):
                 opcode = command[0]
+                if opcode == _RESTORE:
+                    growth += len(command[-1])
+                    continue
                 count = command[LIMIT_POSITIONS[opcode]] if opcode in LIMIT_POSITIONS else 0
                 own = _weight_of(opcode, held(command[KEY_POSITIONS[opcode]]), count)
                 if opcode == _SETBIT:
@@ -139,6 +148,7 @@ def are_light(
 
 
 def _linear_in(command: Command) -> Iterator[Command]:
+    """Yield the linear commands, and each RESTORE, whose one operand holds many elements."""
     if command[0] == _ONCE:
         command = command[ONCE_HEAD:]
     if command[0] in SMALL_OPCODES:
@@ -148,7 +158,9 @@ def _linear_in(command: Command) -> Iterator[Command]:
         for key in compared_keys(command):
             yield _DELEX, key
     for inner in commands_inside(command) if command[0] in _TRANSACTIONS else (command,):
-        if inner[0] in KEY_POSITIONS and (inner[0] != _XADD or inner[3] != TrimKind.NONE):
+        if inner[0] == _RESTORE or (
+            inner[0] in KEY_POSITIONS and (inner[0] != _XADD or inner[3] != TrimKind.NONE)
+        ):
             yield inner
 
 

@@ -79,6 +79,8 @@ _VERSIONS: Final[dict[type, int]] = {
 # The snapshot type code of strings, and the collection classes by type name.
 TYPE_STRING: Final = 1
 _FAMILIES: Final = {family.type_name: family for family in CODES}
+_BY_TYPE_CODE: Final = {family.type_code: family for family in _FAMILIES.values()}
+_REPLACE: Final = int(CopyFlag.REPLACE)
 # The maximum value and error text of the IDLETIME and FREQ options.
 _USAGE_OPTIONS: Final = {b"IDLETIME": (INT64_MAX, BAD_IDLE_TIME), b"FREQ": (255, BAD_FREQUENCY)}
 
@@ -212,8 +214,7 @@ def _build(type_code: int, packed: bytes) -> Value:
         return build_stream(_STREAM.decode(packed))
     if type_code == ExpiringHash.type_code:
         return ExpiringHash.empty().extended(_EXPIRING_ITEMS.decode(packed))
-    family = next(one for one in _FAMILIES.values() if one.type_code == type_code)
-    return family.empty().extended(_ITEMS.decode(packed))
+    return _BY_TYPE_CODE[type_code].empty().extended(_ITEMS.decode(packed))
 
 
 # ---------------------------------------------------------------- commands
@@ -242,7 +243,7 @@ def _restore_options(options: list[bytes]) -> tuple[int, bool]:
     while position < len(options):
         option = options[position].upper()
         if option == b"REPLACE":
-            flags |= CopyFlag.REPLACE
+            flags |= _REPLACE
         elif option == b"ABSTTL":
             is_absolute = True
         elif option in _USAGE_OPTIONS and used in (b"", option) and position + 1 < len(options):
@@ -253,7 +254,7 @@ def _restore_options(options: list[bytes]) -> tuple[int, bool]:
         else:
             raise CommandError(SYNTAX_ERROR)
         position += 1
-    return int(flags), is_absolute
+    return flags, is_absolute
 
 
 def restore(keyspace: Keyspace, command: Command) -> object:
@@ -268,7 +269,7 @@ def restore(keyspace: Keyspace, command: Command) -> object:
     """
     _, key, flags, ttl_ms, deadline_ms, type_code, packed = command
     entry = keyspace.find_for_write(key)
-    if entry is not None and not flags & CopyFlag.REPLACE:
+    if entry is not None and not flags & _REPLACE:
         raise CommandError(BUSY_KEY)
     if ttl_ms is not None:
         deadline_ms = deadline_after(keyspace, ttl_ms, b"restore")

@@ -121,6 +121,25 @@ def test_a_value_may_have_grown_by_the_time_that_it_is_visited(earlier):
     assert not are_light(visits, parsed(earlier), store.held)
 
 
+def restoring(*request):
+    store = store_with([request])
+    (payload,) = apply(store, [command("DUMP", request[1])])
+    return command("RESTORE", "l", 0, payload, "REPLACE")
+
+
+def test_only_a_short_restore_skips_the_dry_run():
+    assert cost_of([restoring("HSET", "h", "f", "v")]) == SMALL
+    assert cost_of([restoring("XADD", "s", "1-1", "f", "v")]) == UNKNOWN
+    assert cost_of([restoring("RPUSH", "l", *range(10_000))]) == UNKNOWN
+
+
+@pytest.mark.parametrize("wrap", [lambda one: one, multi], ids=["bare", "MULTI"])
+def test_a_restored_value_may_be_visited(wrap):
+    earlier = wrap(restoring("RPUSH", "l", *[b"a"] * 3000))
+    assert cost_of([earlier]) == SMALL
+    assert not are_light(parsed("LREM l 0 x") * 50, [earlier], store_with([]).held)
+
+
 def test_a_trim_that_may_be_rolled_back_counts_its_whole_value():
     store, trims = store_with([("RPUSH", "l", *range(3000))]), parsed("LTRIM l 0 0") * 50
     assert (cost_of(trims), cost_of([multi(*trims)])) == (SMALL, LINEAR)
