@@ -44,6 +44,7 @@ _BLOCKING = [row for row in _TOP if "blocking" in row.flags]
 _WAIT_LAST = frozenset(row.name.encode() for row in _BLOCKING if row.syntax.endswith("seconds"))
 _WAIT_BLOCK = frozenset({b"XREAD", b"XREADGROUP"})
 _WAIT_FIRST = frozenset(row.name.encode() for row in _BLOCKING) - _WAIT_LAST - _WAIT_BLOCK
+_WAITING = _WAIT_LAST | _WAIT_FIRST | _WAIT_BLOCK
 _TAKING = frozenset(row.name.encode() for row in _BLOCKING) - READS
 
 # Length, including the keyword, of each SORT option that takes values.
@@ -123,7 +124,7 @@ def _stores(arguments: tuple[bytes, ...]) -> bool:
 
 def _waits_s(name: bytes, arguments: tuple[bytes, ...]) -> float:
     """Return a blocking command's timeout in seconds; 0 if it is unlimited or malformed."""
-    if len(arguments) < 2 or name not in _WAIT_LAST | _WAIT_FIRST | _WAIT_BLOCK:
+    if len(arguments) < 2 or name not in _WAITING:
         return 0.0
     try:
         if name in _WAIT_BLOCK:

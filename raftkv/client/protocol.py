@@ -91,7 +91,7 @@ def encode_argument(value: Argument) -> bytes:
 
 
 def encode_arguments(values: Iterable[Argument]) -> tuple[bytes, ...]:
-    return tuple([encode_argument(value) for value in values])
+    return tuple([value if type(value) is bytes else encode_argument(value) for value in values])
 
 
 def encode_request(arguments: Sequence[bytes]) -> bytes:

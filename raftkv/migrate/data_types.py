@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from math import isnan
@@ -40,6 +40,14 @@ def grouped(items: Iterable[Any], width: int) -> Iterator[tuple[Any, ...]]:
     return zip(*[iter(items)] * width, strict=True)
 
 
+def _texts(items: list[bytes]) -> Any:
+    """Like `as_json`, but quick if all items are UTF-8."""
+    try:
+        return list(map(bytes.decode, items))
+    except UnicodeDecodeError:
+        return as_json(items)
+
+
 def _elements_of(value: Value) -> Iterator[tuple[Any, ...]]:
     return grouped(chain.from_iterable(value.elements()), value.width)
 
@@ -68,8 +76,8 @@ class DataType(NamedTuple):
     pages: Callable[[Client[bytes], bytes, int], _Pages] | None
     width: int = 1
     elements: Callable[[Value], Iterator[tuple[Any, ...]]] = _elements_of
-    flatten: Callable[[list[Any]], list[bytes]] = lambda elements: list(chain(*elements))
-    to_json: Callable[[list[bytes]], object] = as_json
+    flatten: Callable[[Sequence[Any]], list[bytes]] = lambda elements: list(chain(*elements))
+    to_json: Callable[[list[bytes]], object] = _texts
     from_json: Callable[[list[Any]], list[bytes]] = lambda value: list(map(bytes_of, value))
 
     @property
@@ -195,7 +203,7 @@ TYPES: Final = {
         pages=_hash_pages,
         width=2,
         flatten=lambda fields: [item for field in fields for item in field[:2]],
-        to_json=lambda items: list(grouped(as_json(items), 2)),
+        to_json=lambda items: list(grouped(_texts(items), 2)),
         from_json=partial(_pair_items, "hash", bytes_of),
     ),
     "list": DataType(
@@ -220,7 +228,9 @@ TYPES: Final = {
         pages=_zset_pages,
         width=2,
         flatten=lambda pairs: [item for member, score in pairs for item in (member, b"%r" % score)],
-        to_json=lambda items: [(as_json(one[0]), _score_json(one[1])) for one in grouped(items, 2)],
+        to_json=lambda items: list(
+            zip(_texts(items[::2]), map(_score_json, items[1::2]), strict=True)
+        ),
         from_json=partial(_pair_items, "zset", _score),
     ),
     # Its elements are the commands that recreate it.

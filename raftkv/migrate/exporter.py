@@ -14,7 +14,7 @@ from typing import NamedTuple
 from raftkv import Client
 from raftkv.errors import CommandError, NotAppliedError
 from raftkv.kv.algorithms.glob_match import compile_pattern
-from raftkv.kv.catalog.databases import DATABASES, client_name, database_of, prefix_in
+from raftkv.kv.catalog.databases import DATABASES, database_of, prefix_in, prefix_of
 from raftkv.kv.commands.inner_times import value_in_wall_time
 from raftkv.kv.snapshot.key_reader import KeyReader
 from raftkv.kv.state.entries import DEADLINE, VALUE, Entry, own_deadline
@@ -152,18 +152,19 @@ class State(NamedTuple):
     def _keys_in(self, database: int, wanted: Filter, report: ExportReport) -> Iterator[WholeKey]:
         # As in SCAN, a lone * also matches the empty name.
         is_all = wanted.match in (None, "*")
+        prefix, only_kind = prefix_of(database), (wanted.kind or "").lower()
         matches = compile_pattern(os.fsencode(wanted.match or ""))
 
         def is_wanted(key: bytes) -> bool:
-            if database_of(prefix_in(key)) != database:
+            if prefix_in(key) != prefix:
                 return False
-            name = client_name(key)
+            name = key[len(prefix) :]
             return bool(is_all or matches(name)) and not name.startswith(_STAGED)
 
         for key, entry in self.entries(is_wanted):
             value = entry[VALUE]
             kind = type_name(value).lower()
-            if 0 < entry[DEADLINE] <= self.time_ms or (wanted.kind or kind).lower() != kind:
+            if 0 < entry[DEADLINE] <= self.time_ms or only_kind not in ("", kind):
                 continue
             if key in self.leased:
                 report.leased += 1
@@ -172,7 +173,7 @@ class State(NamedTuple):
                 value = value.at(self.time_ms).without_expired()
             value = value_in_wall_time(value, self.offset_ms)
             deadline_ms = to_wall_time(own_deadline(entry), self.offset_ms)
-            yield WholeKey(client_name(key), value, deadline_ms, database)
+            yield WholeKey(key[len(prefix) :], value, deadline_ms, database)
 
 
 class Scan(NamedTuple):

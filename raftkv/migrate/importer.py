@@ -14,7 +14,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from itertools import groupby
+from itertools import filterfalse, groupby
 from operator import itemgetter
 from typing import BinaryIO, NamedTuple
 
@@ -57,6 +57,7 @@ from raftkv.migrate.staging import (
     is_staged,
     may_retry,
     run_steps,
+    write_whole,
 )
 from raftkv.migrate.streams import flat_commands
 from raftkv.migrate.text_lines import InputLine, LinePosition, TextLines
@@ -244,8 +245,7 @@ class Importer:
     def _write_of(self, part: Part) -> KeyWrite:
         # Beside its key, a staging key falls under the same cache rule.
         was_lost = (part.key, part.database) in self._lost
-        beside = is_staged(part) and (was_lost or self._stages_beside(part))
-        return KeyWrite(self._staging, part.key, beside=beside)
+        return KeyWrite(self._staging, part.key, beside=was_lost or self._stages_beside(part))
 
     def _stages_beside(self, part: Part) -> bool:
         """Whether the user is denied the usual temporary keys; asks only for the first."""
@@ -261,8 +261,11 @@ class Importer:
         outcomes: list[tuple[Part, Outcome]] = []
         for database in sorted({part.database for part in batch}):
             parts = [part for part in batch if part.database == database]
-            writes = [self._write_of(part).add(part) for part in parts]
-            outcomes += zip(parts, run_steps(self._clients(database), writes), strict=True)
+            client = self._clients(database)
+            whole, staged = list(filterfalse(is_staged, parts)), list(filter(is_staged, parts))
+            outcomes += zip(whole, write_whole(client, self._staging, whole), strict=True)
+            writes = [self._write_of(part).add(part) for part in staged]
+            outcomes += zip(staged, run_steps(client, writes), strict=True)
         self._finish(outcomes, end)
 
     def _finish(self, outcomes: list[tuple[Part, Outcome]], end: LinePosition) -> None:
@@ -393,7 +396,8 @@ def checked_parts(lines: Iterable[InputLine]) -> Iterator[tuple[Part, InputLine]
         except RaftKvError as error:
             raise RaftKvError(f"{line.begin}: {error}") from None
         location = _located_key(part.key, part.database)
-        part = part._replace(key=location[0], database=location[1])
+        if location[1] != part.database:
+            part = part._replace(key=location[0], database=location[1])
         if part.number or expected is not None:
             # A key that was replaced during the export starts over at part 0.
             restarts = expected is not None and part.number == 0 and location == expected[0]
@@ -424,7 +428,8 @@ def _index_created_by(request: _FileRequest) -> Part | None:
 
 def _located_key(key: bytes, database: int) -> tuple[bytes, int]:
     """Return a key's name and database; 0.2.0 exported databases 1 to 15 under prefixed names."""
-    return (key, database) if database else (client_name(key), database_of(prefix_in(key)))
+    prefix = b"" if database else prefix_in(key)
+    return (client_name(key), database_of(prefix)) if prefix else (key, database)
 
 
 def _located_command(command: Command, database: int) -> tuple[Command, int]:

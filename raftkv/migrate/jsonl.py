@@ -21,9 +21,9 @@ This module also splits values into parts, and builds the commands that recreate
 from __future__ import annotations
 
 import hashlib
-import json
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, pairwise
+from itertools import batched, chain, count
+from operator import length_hint
 from typing import Annotated, Any, BinaryIO, NamedTuple
 
 import msgspec
@@ -109,24 +109,34 @@ def parts_of(record: Record) -> Iterator[Part]:
 def _split(
     key: bytes, kind: str, elements: Iterable[Sequence[Any]], expires_at_ms: int, database: int
 ) -> Iterator[Part]:
-    for number, (chunk, following) in enumerate(pairwise(chain(_chunks(elements), [[]]))):
+    chunks = _chunks(elements)
+    chunk = next(chunks, ())
+    for number in count():
+        following = next(chunks, ())
         is_timed = kind == "hash" and chunk and len(chunk[0]) == 3
         deadlines = tuple((field, ms) for field, _, ms in chunk if ms) if is_timed else ()
         items, deadline = TYPES[kind].flatten(chunk), 0 if following else expires_at_ms
         yield Part(key, kind, items, deadline, number, bool(following), deadlines, database)
+        if not (chunk := following):
+            return
 
 
-def _chunks(elements: Iterable[Sequence[Any]]) -> Iterator[list[Any]]:
-    chunk: list[Any] = []
-    size = 0
-    for element in elements:
-        element_size = sum([len(item) for item in element if type(item) is bytes])
-        if chunk and (len(chunk) == PART_ELEMENTS or size + element_size > PART_BYTES):
-            yield chunk
-            chunk, size = [], 0
-        chunk.append(element)
-        size += element_size
-    yield chunk
+def _chunks(elements: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
+    for batch in batched(elements, PART_ELEMENTS, strict=False):
+        first = 0
+        if _size(chain.from_iterable(batch)) > PART_BYTES:
+            size = 0
+            for position, element_size in enumerate(map(_size, batch)):
+                if position > first and size + element_size > PART_BYTES:
+                    yield batch[first:position]
+                    first, size = position, 0
+                size += element_size
+        yield batch[first:]
+
+
+def _size(items: Iterable[object]) -> int:
+    # The hint for a score or a deadline is 0.
+    return sum(map(length_hint, items))
 
 
 # ------------------------------------------------------------------ JSON
@@ -147,6 +157,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
     db: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)] | None = 0
 
 
+_ENCODER = msgspec.json.Encoder()
 # Not strict, because other tools also write integers as strings or floats.
 _DECODER = msgspec.json.Decoder(_Line, strict=False)
 
@@ -165,7 +176,7 @@ def line_of(part: Part) -> bytes:
         line["more"] = True
     if part.field_deadlines:
         line["fields_expire_at_ms"] = [[as_json(field), ms] for field, ms in part.field_deadlines]
-    return json.dumps(line, ensure_ascii=False).encode() + b"\n"
+    return msgspec.json.format(_ENCODER.encode(line), indent=0) + b"\n"
 
 
 def part_of(line: bytes) -> Part:
@@ -252,8 +263,6 @@ def set_command(part: Part) -> Command:
 
 def fill_commands(key: bytes, part: Part) -> list[Command]:
     """Return the commands that add a part to `key`, without the deadline of a collection."""
-    if part.kind == "string":
-        return [set_command(part._replace(key=key))]
     commands = TYPES[part.kind].add(key, part.items) if part.items else []
     commands += (
         (b"HPEXPIREAT", key, b"%d" % expires_at_ms, b"FIELDS", b"1", field)

@@ -175,12 +175,14 @@ class RedisImporter:
 
     def _send(self, records: Sequence[Record]) -> None:
         """Write keys, retrying if the outcome is unknown."""
-        small = [record for record in records if self._is_small(record)]
+        small: list[Record] = []
+        large: list[Record] = []
+        for record in records:
+            (small if self._is_small(record) else large).append(record)
         replies = repeated(partial(self._send_whole, small))
         now_ms = int(replies[0][0]) * 1000 + int(replies[0][1]) // 1000
-        large = [record for record in records if not self._is_small(record)]
         for record, reply in zip(small, replies[1:], strict=True):
-            if _needs_parts(record, reply):
+            if isinstance(reply, CommandError) and _needs_parts(record, reply):
                 large.append(record)
             else:
                 self._count(record, reply, now_ms)
@@ -190,7 +192,7 @@ class RedisImporter:
 
     def _send_whole(self, records: Sequence[Record]) -> list[Any]:
         """Write each key with one command; return the reply to TIME, and then theirs."""
-        return self._execute([(b"TIME",), *map(self._command, records)])
+        return self._staging.write(self._client, [(b"TIME",), *map(self._command, records)])
 
     def _guard(self, record: Record, /) -> WriteGuard | None:
         """Return the guard for the write of a key in parts. A plain import has none."""
@@ -255,7 +257,7 @@ class RedisImporter:
         Raises:
             RaftKvError: The error is not specific to this key.
         """
-        text = str(reply)
+        text = str(reply) if isinstance(reply, RaftKvError | str) else ""
         if reply in (None, "kept") or text == BUSY_KEY:
             return "kept"
         is_written = not isinstance(reply, RaftKvError) and reply != "lost"
@@ -274,9 +276,9 @@ class RedisImporter:
         return "refused"
 
 
-def _needs_parts(record: Record, reply: object) -> bool:
+def _needs_parts(record: Record, reply: CommandError) -> bool:
     """Whether a reply says that a collection does not fit into one request."""
-    if not isinstance(reply, CommandError) or record.value[0] == STRING:
+    if record.value[0] == STRING:
         return False
     return str(reply) in _IN_PARTS or str(reply).startswith("ERR Protocol error")
 

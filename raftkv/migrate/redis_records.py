@@ -15,7 +15,7 @@ from raftkv.kv.commands.json.value import Document
 from raftkv.kv.json.canonical import canonical
 from raftkv.kv.json.limits import DEPTH_MAX, TOO_DEEP, TOO_LARGE
 from raftkv.kv.rdb.convert import has_producers, to_supported_encoding
-from raftkv.kv.rdb.reader import DOCUMENT_HEAD, MODULE, kind_of, open_value, read_items
+from raftkv.kv.rdb.reader import DOCUMENT_HEAD, MODULE, STRING, kind_of, open_value, read_items
 from raftkv.kv.rdb.skip import ARRAY
 from raftkv.kv.rdb.writer import write_value
 from raftkv.migrate.indexes import Indexes
@@ -102,6 +102,8 @@ class LeftOut:
 
     def supported(self, record: Record, *, of_valkey: bool = False) -> Record | None:
         """Convert a record to an encoding that raftkv supports, or record it as skipped."""
+        if record.value[0] == STRING:
+            return record
         try:
             value = to_supported_encoding(record.value, of_valkey=of_valkey)
             loses_producers = has_producers(value)

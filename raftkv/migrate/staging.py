@@ -15,8 +15,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, compress
 from math import inf
+from operator import not_
 from typing import Any, Final, Literal, NamedTuple
 
 from raftkv import Client
@@ -40,6 +41,9 @@ LOST: Final = (
 # Limits of one step, unless it is a single command.
 _STEP_ARGUMENTS: Final = 8192
 _STEP_BYTES: Final = 512 * 1024
+# Limit: longest value that shares an MSET. Longer ones gain nothing from that.
+_MERGED_BYTES: Final = 16 * 1024
+_NO_MSET: Final = ("run the 'mset'", "ERR Protocol error")
 # Consecutive attempts for a batch of keys whose outcome is unknown.
 _TRIES: Final = 5
 # Maximum number of failed commands that are shown, not only counted.
@@ -111,15 +115,40 @@ class Staging:
     Attributes:
         keep_existing: Do not replace a key that already exists.
         has_transactions: False once the cluster has refused KV TXN as such.
+        has_mset: False once it has refused MSET as such, or for its size.
     """
 
     def __init__(self, *, keep_existing: bool) -> None:
         self.keep_existing = keep_existing
-        self.has_transactions = True
+        self.has_transactions = self.has_mset = True
+
+    def write(self, client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
+        """Like `execute`, for commands of one key each. Plain SETs share one MSET, if that works.
+
+        A command costs the cluster several times as much as a key of an MSET.
+        """
+        is_plain = [
+            len(one) == 3 and one[0] == b"SET" and len(one[2]) <= _MERGED_BYTES for one in commands
+        ]
+        plain = list(compress(commands, is_plain))
+        others = list(compress(commands, map(not_, is_plain)))
+        other_keys = {key for one in others for key in one[1:2]}
+        if len(plain) < 2 or not self.has_mset or any(one[1] in other_keys for one in plain):
+            return execute(client, commands)
+        pairs = [word for one in plain for word in one[1:]]
+        *replies, reply = execute(client, [*others, (b"MSET", *pairs)])
+        if isinstance(reply, CommandError):
+            # It has changed nothing, and the error may concern only one key.
+            self.has_mset = not any(text in str(reply) for text in _NO_MSET)
+            of_plain = iter(execute(client, plain))
+        else:
+            of_plain = iter([reply] * len(plain))
+        of_others = iter(replies)
+        return [next(of_plain if one else of_others) for one in is_plain]
 
 
 class KeyWrite:
-    """The write of one key or function library, part by part."""
+    """The write of one key that `is_staged`, part by part."""
 
     def __init__(
         self, staging: Staging, key: bytes, *, beside: bool, guard: WriteGuard | None = None
@@ -142,15 +171,6 @@ class KeyWrite:
         An expired or empty value deletes the key. After `lost` or an error the key is unchanged,
         and all further parts have the same outcome.
         """
-        keeps = self._staging.keep_existing
-        if not is_staged(part):
-            command = (
-                library_command(part.items[0], replace=not keeps)
-                if part.kind == "library"
-                else (*set_command(part), *[b"NX"] * keeps)
-            )
-            (reply,) = yield [command]
-            return reply if isinstance(reply, RaftKvError) else "copied" if reply else "kept"
         if self._failure is None:
             try:
                 return (yield from self._add(part))
@@ -257,7 +277,7 @@ class KeyWrite:
     def _ending(self, part: Part) -> list[Command]:
         """Return the command that sets the deadline, if any, and the two that publish the value."""
         rename = b"RENAMENX" if self._staging.keep_existing else b"RENAME"
-        is_timed = bool(part.expires_at_ms) and part.kind != "string"
+        is_timed = bool(part.expires_at_ms)
         timing: list[Command] = [(b"PEXPIREAT", self._stage, b"%d" % part.expires_at_ms)] * is_timed
         return [*timing, (rename, self._stage, self._key), (b"DEL", self._stage)]
 
@@ -287,8 +307,31 @@ class KeyWrite:
 
 
 def is_staged(part: Part) -> bool:
-    """Whether this needs a staging key; a string with a deadline does, to show its expiry."""
-    return bool(part.expires_at_ms) if part.kind == "string" else part.kind != "library"
+    """Whether this needs a staging key, and not just the command of `write_whole`."""
+    return part.kind not in ("string", "library")
+
+
+def write_whole(client: Client[bytes], staging: Staging, parts: Sequence[Part]) -> list[Outcome]:
+    """Write strings and function libraries. Raises like `execute`."""
+    keeps = staging.keep_existing
+    commands = [
+        library_command(part.items[0], replace=not keeps)
+        if part.kind == "library"
+        else set_command(part) + (b"NX",) * keeps
+        for part in parts
+    ]
+    asks_time = any(part.expires_at_ms for part in parts)
+    replies = staging.write(client, [(b"TIME",)] * asks_time + commands)
+    now_ms = _time_ms(replies.pop(0)) if asks_time else 0
+    outcomes: list[Outcome] = []
+    for part, reply in zip(parts, replies, strict=True):
+        if isinstance(reply, RaftKvError):
+            outcomes.append(reply)
+        elif 0 < part.expires_at_ms <= now_ms:
+            outcomes.append("expired")
+        else:
+            outcomes.append("copied" if reply else "kept")
+    return outcomes
 
 
 def run_steps[T](client: Client[bytes], writes: Sequence[Steps[T]]) -> list[T]:
@@ -382,10 +425,16 @@ def _check_expired(deadline_ms: float) -> Steps[None]:
     now_ms = 0.0
     if deadline_ms < inf:
         (reply,) = yield [(b"TIME",)]
-        is_error = isinstance(reply, RaftKvError)
-        now_ms = time.time_ns() / 1e6 if is_error else int(reply[0]) * 1000 + int(reply[1]) / 1000
+        now_ms = _time_ms(reply)
     if deadline_ms > now_ms:
         raise _LostError
+
+
+def _time_ms(reply: Any) -> float:
+    """Return the time in a reply to TIME; that of this machine if the command was refused."""
+    if isinstance(reply, RaftKvError):
+        return time.time_ns() / 1e6
+    return int(reply[0]) * 1000 + int(reply[1]) / 1000
 
 
 def _latest_deadline(part: Part) -> float:

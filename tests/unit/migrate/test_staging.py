@@ -10,11 +10,12 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from raftkv import Client
-from raftkv.errors import RaftKvError
+from raftkv.errors import CommandError, RaftKvError
 from raftkv.migrate import jsonl, redis_importer
 from raftkv.migrate.importer import Importer
 from raftkv.migrate.jsonl import staging_key
 from raftkv.migrate.redis_records import LeftOut, Record
+from raftkv.migrate.staging import Staging
 
 FAR_MS = 1 << 44
 STAGES = (staging_key(b"k"), staging_key(b"k", beside=True))
@@ -194,3 +195,39 @@ def test_a_hash_whose_first_fields_have_expired_gets_the_others(client, user):
     for line in lines:
         line["fields_expire_at_ms"] = [[field, 1000] for field, _ in line["value"]]
     assert (imported(user, lines).counts.expired, client.keys()) == (1, [])
+
+
+def written(client, commands, staging=None) -> tuple[list[object], int]:
+    """Return the replies of `Staging.write`, and the number of requests that it took."""
+    counted = Disturbed(client, lambda _: None)
+    replies = (staging or Staging(keep_existing=False)).write(counted, commands)
+    return [one if isinstance(one, bytes | int) else type(one) for one in replies], counted.sent
+
+
+def sets_of(*keys: bytes) -> list[tuple[bytes, ...]]:
+    return [(b"SET", key, b"%d" % number) for number, key in enumerate(keys)]
+
+
+def test_plain_strings_share_one_request(client):
+    client.set("a", "old", ex=100)
+    first, *later = sets_of(b"a", b"b", b"a")
+    assert written(client, [first, (b"RPUSH", b"l", b"x"), *later]) == ([b"OK", 1, b"OK", b"OK"], 2)
+    assert (client.mget("a", "b"), client.execute("TTL", "a")) == ([b"2", b"1"], -1)
+
+
+def test_a_plain_string_does_not_overtake_another_write_of_its_key(client):
+    written(client, [*sets_of(b"a", b"b"), (b"SET", b"a", b"last", b"PXAT", b"%d" % FAR_MS)])
+    assert client.get("a") == b"last"
+
+
+def test_one_refused_string_does_not_keep_out_the_others(client):
+    replies, _ = written(client, sets_of(b"a", bytes(1 << 17), b"b"))
+    assert (replies, client.mget("a", "b")) == ([b"OK", CommandError, b"OK"], [b"0", b"2"])
+
+
+def test_a_user_without_mset_is_refused_only_once(address, client):
+    client.execute("ACL", "SETUSER", "u", "reset", "on", ">pw", "~*", "+@all", "-mset")
+    staging = Staging(keep_existing=False)
+    with Client(address, user="u", password="pw") as user:
+        for count in (3, 2):
+            assert written(user, sets_of(b"a", b"b"), staging) == ([b"OK", b"OK"], count)
