@@ -42,6 +42,8 @@ from raftkv.storage.snapshot_format import (
 )
 from raftkv.types import SnapshotMeta
 
+type Look = Callable[[Iterator[bytes]], None]
+
 
 class Origin(msgspec.Struct, frozen=True, kw_only=True):
     """The first record of a backup.
@@ -162,9 +164,12 @@ class _Snapshot:
 
 
 def write_backup(
-    stream: BinaryIO, origin: Origin, next_block: Callable[[], bytes], keys: DataKeys
-) -> BackupHeader:
+    stream: BinaryIO, origin: Origin, next_block: Callable[[], bytes], keys: DataKeys,
+    look: Look = lambda _pieces: None,
+) -> BackupHeader:  # fmt: skip
     """Write a backup of the snapshot file whose bytes `next_block` returns in order.
+
+    `look` may read the snapshot data as it passes.
 
     Raises:
         NodeFailedError: The snapshot is not intact. The file is left incomplete.
@@ -183,7 +188,9 @@ def write_backup(
     try:
         snapshot = _Snapshot(copy_block, origin.snapshot_bytes)
         pieces = snapshot.pieces()
-        clock = SnapshotClock.of(next(pieces, b""))
+        first = next(pieces, b"")
+        clock = SnapshotClock.of(first)
+        look(chain([first], pieces))
         for _ in pieces:
             pass
     except SnapshotFormatError as error:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftkv.backup.backup_file import BackupHeader, write_backup
+from raftkv.backup.backup_file import BackupHeader, Look, write_backup
 from raftkv.backup.new_file import new_file
 from raftkv.backup.nodes import Nodes
 from raftkv.backup.records import BackupError, NodeFailedError
@@ -79,15 +79,19 @@ def create_stream(
 
 
 def create_in(
-    nodes: Nodes, file: BinaryIO, keys: DataKeys, *, deadline_s: float = 0
-) -> BackupHeader:
-    """Write a backup into an open file, trying every node. Raises like `create_stream`."""
+    nodes: Nodes, file: BinaryIO, keys: DataKeys, *, deadline_s: float = 0,
+    look: Look = lambda _pieces: None,
+) -> BackupHeader:  # fmt: skip
+    """Write a backup into an open file, trying every node. Raises like `create_stream`.
+
+    `look` may read the snapshot data of each attempt as it passes.
+    """
 
     def attempt() -> BackupHeader:
         file.seek(0)
         file.truncate()
         offer = nodes.begin()
-        return write_backup(file, offer.origin, nodes.blocks_of(offer), keys)
+        return write_backup(file, offer.origin, nodes.blocks_of(offer), keys, look)
 
     return _on_any_node(nodes, attempt, deadline_s)
 

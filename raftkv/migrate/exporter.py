@@ -75,6 +75,28 @@ class ExportReport:
             self.left_out.refused.append(text)
 
 
+class Survey(NamedTuple):
+    """All that an export needs of snapshot data but the keys, and their number in each database."""
+
+    reader: KeyReader
+    sizes: Counter[int]
+
+    @classmethod
+    def of(cls, pieces: Iterable[bytes]) -> Survey:
+        sizes: Counter[int] = Counter()
+        previous = None
+
+        def count(key: bytes) -> None:
+            nonlocal previous
+            # A large collection is named once for each of its parts.
+            sizes[database_of(prefix_in(key))] += key != previous
+            previous = key
+
+        reader = KeyReader(count)
+        list(reader.entries(pieces))
+        return cls(reader, sizes)
+
+
 class State(NamedTuple):
     """The whole store at one moment.
 
@@ -111,19 +133,11 @@ class State(NamedTuple):
         )  # fmt: skip
 
     @classmethod
-    def of_snapshot(cls, read: Callable[[], Iterable[bytes]], time_ms: int) -> State:
-        """Use snapshot data without loading it; it is read now, and again for each database."""
-        sizes: Counter[int] = Counter()
-        previous = None
-
-        def count(key: bytes) -> None:
-            nonlocal previous
-            # A large collection is named once for each of its parts.
-            sizes[database_of(prefix_in(key))] += key != previous
-            previous = key
-
-        survey = KeyReader(count)
-        list(survey.entries(read()))
+    def of_snapshot(
+        cls, read: Callable[[], Iterable[bytes]], time_ms: int, surveyed: Survey | None = None
+    ) -> State:
+        """Use snapshot data without loading it; read it for a survey, and for each database."""
+        survey, sizes = surveyed or Survey.of(read())
         assert survey.meta is not None
         offset_ms = survey.meta.wall_offset_ms
         return cls(

@@ -22,7 +22,7 @@ from raftkv.cli.target import Target, open_clients
 from raftkv.cli.terminal import echo_warning
 from raftkv.errors import CommandError, ConfigError, RaftKvError
 from raftkv.migrate.export_formats import temporary_keys
-from raftkv.migrate.exporter import Scan, State
+from raftkv.migrate.exporter import Scan, State, Survey
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import load_data_keys, option_problem
 
@@ -72,18 +72,21 @@ def _open_nodes(target: Target, destination: Destination) -> contextlib.closing[
 
 def _fetch(target: Target, destination: Destination, file: BinaryIO) -> State:
     keys = temporary_keys()
+    surveys: list[Survey] = []
     with _open_nodes(target, destination) as nodes:
         nodes.compare_clusters()
-        header = create_in(nodes, file, keys)
-    return _state_in(file, "a temporary file", keys, header.time_ms)
+        header = create_in(nodes, file, keys, look=lambda data: surveys.append(Survey.of(data)))
+    return _state_in(file, "a temporary file", keys, header.time_ms, surveys[-1])
 
 
-def _state_in(file: BinaryIO, name: str, keys: DataKeys, time_ms: int) -> State:
+def _state_in(
+    file: BinaryIO, name: str, keys: DataKeys, time_ms: int, survey: Survey | None = None
+) -> State:
     def read() -> Iterator[bytes]:
         file.seek(0)
         return BackupReader(file, name, keys).pieces()
 
-    return State.of_snapshot(read, time_ms)
+    return State.of_snapshot(read, time_ms, survey)
 
 
 def open_backup(
