@@ -48,29 +48,30 @@ def decompress(data: bytes, size: int) -> bytes:
     if size > len(data) * _LZF_RATIO_MAX:
         raise ProtocolError(f"{len(data)} compressed bytes cannot expand to {size} bytes")
     found = bytearray()
-    position, end = 0, len(data)
+    position, filled, end = 0, 0, len(data)
     try:
-        while position < end and len(found) <= size:
+        while position < end and filled <= size:
             code = data[position]
-            position += 1
             if code < 32:
-                found += data[position : position + code + 1]
-                position += code + 1
+                first = position + 1
+                position = first + code + 1
+                found += data[first:position]
+                filled += code + 1
                 continue
-            length = code >> 5
-            if length == 7:
-                length += data[position]
+            length = (code >> 5) + 2
+            if code >= 224:
                 position += 1
-            length += 2
-            distance = ((code & 31) << 8 | data[position]) + 1
-            position += 1
-            piece = found[-distance:]
-            if len(piece) < distance:
+                length += data[position]
+            first = filled - (code & 31) * 256 - data[position + 1] - 1
+            position += 2
+            if first < 0:
                 raise ProtocolError("a compressed string refers to data before its start")
-            if distance < length:
+            if first + length <= filled:
+                found += found[first : first + length]
+            else:
                 # The match overlaps the bytes that it produces.
-                piece *= length // distance + 1
-            found += piece[:length]
+                found += (found[first:] * (length // (filled - first) + 1))[:length]
+            filled += length
     except IndexError:
         raise ProtocolError("truncated compressed string") from None
     if position != end or len(found) != size:
