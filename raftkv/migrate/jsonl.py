@@ -25,6 +25,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched, chain, count
 from operator import length_hint
 from typing import Annotated, Any, BinaryIO, NamedTuple
+from zlib import crc32
 
 import msgspec
 
@@ -43,6 +44,9 @@ from raftkv.system.text_files import why_not_plain
 # Maximum elements and bytes per part.
 PART_ELEMENTS = 1000
 PART_BYTES = 256 * 1024
+# So many parts of these types are reordered at once.
+_SORTED_PARTS = 64
+_MAPS = ("hash", "set", "zset")
 # Maximum size of one line or command; larger than any value.
 LINE_BYTES_MAX = 1024 * 1024 * 1024
 # Maximum size of a line between the commands of an append-only file.
@@ -103,7 +107,18 @@ def parts_of(record: Record) -> Iterator[Part]:
     else:
         width = 3 if code in EXPIRING_HASHES else TYPES[kind].width
         elements = grouped(read_items(code, reader), width)
+        if kind in _MAPS:
+            elements = _by_leaf(elements)
     return (one for one in _split(record.key, kind, elements, record.expires_at_ms, 0) if one.items)
+
+
+def _by_leaf(elements: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+    """Bring the members together that share a leaf of the store's map, which each part copies."""
+    for chunks in batched(_chunks(elements), _SORTED_PARTS, strict=False):
+        some = list(chain.from_iterable(chunks))
+        if len(some) > PART_ELEMENTS:
+            some.sort(key=lambda element: crc32(element[0]))
+        yield from some
 
 
 def _split(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from zlib import crc32
 
 import pytest
 from hypothesis import given
@@ -11,7 +12,12 @@ from hypothesis import strategies as st
 
 from raftkv.client.protocol import encode_request
 from raftkv.errors import RaftKvError
+from raftkv.kv.commands.lists import List
+from raftkv.kv.rdb.reader import LONG, SET
+from raftkv.kv.rdb.writer import write_string
+from raftkv.migrate import jsonl
 from raftkv.migrate.jsonl import Part, line_of, part_of, read_command, replay_commands, staging_key
+from raftkv.migrate.redis_records import Record
 
 texts = st.binary(max_size=12) | st.text(max_size=6).map(str.encode)
 scores = st.floats(allow_nan=False).map(lambda score: repr(score).encode())
@@ -150,3 +156,19 @@ def test_the_staging_key_of_a_long_key_is_short_and_unique() -> None:
     assert long == staging_key(b"k" * 64)
     others = {staging_key(key) for key in (b"k" * 63, b"k" * 65, b"l" * 64, long[14:])}
     assert len(others - {long}) == 4
+
+
+def test_the_parts_of_a_large_set_touch_few_leaves_and_lose_no_member(monkeypatch) -> None:
+    monkeypatch.setattr(jsonl, "_SORTED_PARTS", 8)
+    members = [b"%d" % number for number in range(12_500)]
+    value = bytes((SET, LONG)) + len(members).to_bytes(4) + b"".join(map(write_string, members))
+    found = list(jsonl.parts_of(Record(b"k", value, 0)))
+    assert sorted(item for part in found for item in part.items) == sorted(members)
+    assert [part.more for part in found] == [True] * 12 + [False]
+    assert max(len({crc32(item) >> 24 for item in part.items}) for part in found) < 256 // 4
+
+
+def test_long_elements_make_shorter_parts() -> None:
+    items = [bytes(size) for size in (jsonl.PART_BYTES + 1, 1, jsonl.PART_BYTES - 1, 1)]
+    found = jsonl.parts_of_value(b"k", List.empty().extended(items), 0, 0)
+    assert [part.items for part in found] == [items[:1], items[1:3], items[3:]]
