@@ -14,7 +14,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from itertools import filterfalse, groupby
+from itertools import groupby
 from operator import itemgetter
 from typing import BinaryIO, NamedTuple
 
@@ -261,9 +261,12 @@ class Importer:
         outcomes: list[tuple[Part, Outcome]] = []
         for database in sorted({part.database for part in batch}):
             parts = [part for part in batch if part.database == database]
-            client = self._clients(database)
-            whole, staged = list(filterfalse(is_staged, parts)), list(filter(is_staged, parts))
-            outcomes += zip(whole, write_whole(client, self._staging, whole), strict=True)
+            client, staged = self._clients(database), []
+            for part, outcome in zip(parts, write_whole(client, self._staging, parts), strict=True):
+                if outcome is None:
+                    staged.append(part)
+                else:
+                    outcomes.append((part, outcome))
             writes = [self._write_of(part).add(part) for part in staged]
             outcomes += zip(staged, run_steps(client, writes), strict=True)
         self._finish(outcomes, end)

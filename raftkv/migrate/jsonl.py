@@ -32,8 +32,19 @@ import msgspec
 from raftkv.encoding.text import as_json
 from raftkv.errors import RaftKvError
 from raftkv.kv.catalog.databases import DATABASES, STAGING_PREFIX, STAGING_SUFFIX
-from raftkv.kv.rdb.reader import EXPIRING_HASHES, kind_of, open_value, read_items
+from raftkv.kv.rdb.dump_restore import VERSION_OF_IMPORTS, seal
+from raftkv.kv.rdb.reader import (
+    EXPIRING_HASHES,
+    HASH,
+    LIST,
+    SET,
+    ZSET_OF_TEXT,
+    kind_of,
+    open_value,
+    read_items,
+)
 from raftkv.kv.rdb.streams import read_stream
+from raftkv.kv.rdb.writer import write_length, write_string
 from raftkv.kv.state.entries import Value, is_string
 from raftkv.migrate.data_types import TYPES, Base64, bytes_of, grouped
 from raftkv.migrate.indexes import ALIAS_OF
@@ -47,6 +58,8 @@ PART_BYTES = 256 * 1024
 # So many parts of these types are reordered at once.
 _SORTED_PARTS = 64
 _MAPS = ("hash", "set", "zset")
+# The RDB encodings that consist of a count and the items of a part.
+_PLAIN_CODES = {"hash": HASH, "list": LIST, "set": SET, "zset": ZSET_OF_TEXT}
 # Maximum size of one line or command; larger than any value.
 LINE_BYTES_MAX = 1024 * 1024 * 1024
 # Maximum size of a line between the commands of an append-only file.
@@ -274,6 +287,24 @@ def set_command(part: Part) -> Command:
     """Return the command that writes a string, with its deadline."""
     (command,) = TYPES["string"].add(part.key, part.items)
     return (*command, b"PXAT", b"%d" % part.expires_at_ms) if part.expires_at_ms else command
+
+
+def restore_command(key: bytes, value: bytes, expires_at_ms: int, *, replace: bool) -> Command:
+    """Return the command that writes an RDB value, with its deadline."""
+    payload = seal(value, VERSION_OF_IMPORTS)
+    return b"RESTORE", key, b"%d" % expires_at_ms, payload, b"ABSTTL", *[b"REPLACE"] * replace
+
+
+def is_plain_collection(part: Part) -> bool:
+    """Whether `rdb_value` can encode the only part of a key, and that is small."""
+    is_small = 0 < len(part.items) <= 2 * PART_ELEMENTS and _size(part.items) <= PART_BYTES
+    return is_small and part.kind in _PLAIN_CODES and not part.field_deadlines
+
+
+def rdb_value(part: Part) -> bytes:
+    """Encode a plain collection. RESTORE refuses it if a member occurs twice."""
+    length = write_length(len(part.items) // TYPES[part.kind].width)
+    return b"".join([bytes((_PLAIN_CODES[part.kind],)), length, *map(write_string, part.items)])
 
 
 def fill_commands(key: bytes, part: Part) -> list[Command]:

@@ -21,7 +21,7 @@ from typing import Any, Final
 from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError
 from raftkv.kv.catalog.databases import RESERVED_NAME
-from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY, VERSION_OF_IMPORTS, seal
+from raftkv.kv.rdb.dump_restore import BAD_DATA, BUSY_KEY
 from raftkv.kv.rdb.reader import (
     EXPIRING_HASHES,
     MODULE,
@@ -35,7 +35,7 @@ from raftkv.kv.rdb.reader import (
 )
 from raftkv.migrate.data_types import TYPES
 from raftkv.migrate.indexes import OTHER_DATABASE, about
-from raftkv.migrate.jsonl import library_command, parts_of
+from raftkv.migrate.jsonl import library_command, parts_of, restore_command
 from raftkv.migrate.redis_records import (
     LARGE_DOCUMENTS,
     UNREADABLE,
@@ -206,16 +206,13 @@ class RedisImporter:
 
     def _command(self, record: Record) -> Command:
         """Return the single command that writes a key."""
-        deadline = b"%d" % record.expires_at_ms
         if record.value[0] == STRING:
             # Strings are the most common type, and SET avoids computing a checksum.
             _, reader = open_value(record.value)
-            times = (b"PXAT", deadline) if record.expires_at_ms else ()
+            times = (b"PXAT", b"%d" % record.expires_at_ms) if record.expires_at_ms else ()
             only = (b"NX",) if self._keep_existing else ()
             return b"SET", record.key, read_string(reader), *times, *only
-        replace = () if self._keep_existing else (b"REPLACE",)
-        payload = seal(record.value, VERSION_OF_IMPORTS)
-        return b"RESTORE", record.key, deadline, payload, b"ABSTTL", *replace
+        return restore_command(*record[:3], replace=not self._keep_existing)
 
     def _execute(self, commands: Sequence[Command]) -> list[Any]:
         return execute(self._client, commands)

@@ -24,8 +24,18 @@ from raftkv import Client
 from raftkv.client.sessions import FENCED
 from raftkv.errors import CommandError, IndefiniteError, NotAppliedError, RaftKvError, RequestError
 from raftkv.kv.commands.generic import NO_SUCH_KEY
+from raftkv.kv.rdb.dump_restore import BUSY_KEY
 from raftkv.migrate.indexes import ALIAS_CONFLICT, CONFLICT, Named, Send, about, create_index
-from raftkv.migrate.jsonl import Part, fill_commands, library_command, set_command, staging_key
+from raftkv.migrate.jsonl import (
+    Part,
+    fill_commands,
+    is_plain_collection,
+    library_command,
+    rdb_value,
+    restore_command,
+    set_command,
+    staging_key,
+)
 from raftkv.migrate.redis_records import Command, LeftOut
 from raftkv.migrate.streams import flat_commands
 
@@ -116,11 +126,12 @@ class Staging:
         keep_existing: Do not replace a key that already exists.
         has_transactions: False once the cluster has refused KV TXN as such.
         has_mset: False once it has refused MSET as such, or for its size.
+        has_restore: False once it has denied RESTORE.
     """
 
     def __init__(self, *, keep_existing: bool) -> None:
         self.keep_existing = keep_existing
-        self.has_transactions = self.has_mset = True
+        self.has_transactions = self.has_mset = self.has_restore = True
 
     def write(self, client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
         """Like `execute`, for commands of one key each. Plain SETs share one MSET, if that works.
@@ -307,31 +318,47 @@ class KeyWrite:
 
 
 def is_staged(part: Part) -> bool:
-    """Whether this needs a staging key, and not just the command of `write_whole`."""
+    """Whether this may need a staging key."""
     return part.kind not in ("string", "library")
 
 
-def write_whole(client: Client[bytes], staging: Staging, parts: Sequence[Part]) -> list[Outcome]:
-    """Write strings and function libraries. Raises like `execute`."""
-    keeps = staging.keep_existing
-    commands = [
-        library_command(part.items[0], replace=not keeps)
-        if part.kind == "library"
-        else set_command(part) + (b"NX",) * keeps
-        for part in parts
-    ]
+def write_whole(
+    client: Client[bytes], staging: Staging, parts: Sequence[Part]
+) -> list[Outcome | None]:
+    """Write keys of one part with one command each; None for those that must be staged instead.
+
+    Raises like `execute`.
+    """
+    commands = [_whole_command(staging, part) for part in parts]
     asks_time = any(part.expires_at_ms for part in parts)
-    replies = staging.write(client, [(b"TIME",)] * asks_time + commands)
-    now_ms = _time_ms(replies.pop(0)) if asks_time else 0
-    outcomes: list[Outcome] = []
-    for part, reply in zip(parts, replies, strict=True):
-        if isinstance(reply, RaftKvError):
+    replies = iter(staging.write(client, [(b"TIME",)] * asks_time + [*filter(None, commands)]))
+    now_ms = _time_ms(next(replies)) if asks_time else 0
+    outcomes: list[Outcome | None] = []
+    for part, command in zip(parts, commands, strict=True):
+        reply = next(replies) if command else None
+        if isinstance(reply, CommandError) and is_staged(part):
+            staging.has_restore &= "run the 'restore'" not in str(reply)
+            command, reply = command if str(reply) == BUSY_KEY else None, None
+        if command is None:
+            outcomes.append(None)
+        elif isinstance(reply, RaftKvError):
             outcomes.append(reply)
         elif 0 < part.expires_at_ms <= now_ms:
             outcomes.append("expired")
         else:
             outcomes.append("copied" if reply else "kept")
     return outcomes
+
+
+def _whole_command(staging: Staging, part: Part) -> Command | None:
+    keeps = staging.keep_existing
+    if part.kind == "string":
+        return set_command(part) + (b"NX",) * keeps
+    if part.kind == "library":
+        return library_command(part.items[0], replace=not keeps)
+    if staging.has_restore and is_plain_collection(part):
+        return restore_command(part.key, rdb_value(part), part.expires_at_ms, replace=not keeps)
+    return None
 
 
 def run_steps[T](client: Client[bytes], writes: Sequence[Steps[T]]) -> list[T]:

@@ -52,7 +52,7 @@ _NODE_ENTRIES_MAX: Final = 100
 _NODE_BYTES_MAX: Final = 4096
 
 
-def _length(number: int) -> bytes:
+def write_length(number: int) -> bytes:
     if number < 0x40:
         return bytes((number,))
     if number < 0x4000:
@@ -64,7 +64,7 @@ def _length(number: int) -> bytes:
 
 def write_string(text: bytes) -> bytes:
     """Encode a length-prefixed string."""
-    return _length(len(text)) + text
+    return write_length(len(text)) + text
 
 
 def write_value(value: Value) -> bytes:
@@ -79,8 +79,8 @@ def write_value(value: Value) -> bytes:
         return bytes((EXPIRING_HASH,)) + b"".join(_expiring_hash(value))
     if type(value) is Document:
         head = DOCUMENT_HEAD + _numbers(JSON_TEXT, MODULE_STRING, len(value.text))
-        return b"".join((head, value.text, _length(MODULE_END)))
-    parts = [bytes((_CODES[value.type_name],)), _length(value.size)]
+        return b"".join((head, value.text, write_length(MODULE_END)))
+    parts = [bytes((_CODES[value.type_name],)), write_length(value.size)]
     for items in value.elements():
         if value.type_name == "zset":
             parts += (
@@ -94,21 +94,23 @@ def write_value(value: Value) -> bytes:
 def _expiring_hash(value: ExpiringHash) -> Iterator[bytes]:
     """Encode a hash with each deadline as its offset from the earliest, plus one, as Redis does."""
     yield value.due_ms.to_bytes(TIME_BYTES, "little")
-    yield _length(value.size)
+    yield write_length(value.size)
     for pair, deadline_ms in _fields(value):
-        yield _length(deadline_ms - value.due_ms + 1 if deadline_ms else 0)
+        yield write_length(deadline_ms - value.due_ms + 1 if deadline_ms else 0)
         yield pair
 
 
 def write_valkey_hash(value: ExpiringHash) -> bytes:
     """Like `write_value`, for Valkey 9: a deadline, or -1, follows each field and its value."""
     fields = (pair + _TIME.pack(deadline_ms or -1) for pair, deadline_ms in _fields(value))
-    return b"".join((bytes((VALKEY_HASH,)), _length(value.size), *fields))
+    return b"".join((bytes((VALKEY_HASH,)), write_length(value.size), *fields))
 
 
 def write_plain_hash(value: ExpiringHash) -> bytes:
     """Like `write_value`, without the deadlines of the fields."""
-    return b"".join((bytes((HASH,)), _length(value.size), *(pair for pair, _ in _fields(value))))
+    return b"".join(
+        (bytes((HASH,)), write_length(value.size), *(pair for pair, _ in _fields(value)))
+    )
 
 
 def _fields(value: ExpiringHash) -> Iterator[tuple[bytes, int]]:
@@ -134,10 +136,10 @@ def _stream(stream: Stream, code: int, *, short_backlen: bool) -> Iterator[bytes
         write_string(_ID.pack(*node[0][:2])) + write_string(_node(node, short_backlen))
         for node in _nodes(stream)
     ]
-    yield _length(len(nodes))
+    yield write_length(len(nodes))
     yield from nodes
     first = stream.first if stream.length else LOWEST
-    yield _length(stream.length)
+    yield write_length(stream.length)
     yield _numbers(*stream.last, *first, *stream.removed, stream.added, len(stream.groups))
     for name, group in sorted(stream.groups.items()):
         yield write_string(name)
@@ -147,7 +149,7 @@ def _stream(stream: Stream, code: int, *, short_backlen: bool) -> Iterator[bytes
 
 
 def _numbers(*numbers: int) -> bytes:
-    return b"".join(map(_length, numbers))
+    return b"".join(map(write_length, numbers))
 
 
 def _nodes(stream: Stream) -> Iterator[list[StreamEntry]]:
@@ -195,20 +197,24 @@ def _all_owned(group: Group) -> Group:
 
 def _group(group: Group, code: int) -> Iterator[bytes]:
     yield _numbers(*group.last, _UNKNOWN if group.read is None else group.read)
-    yield _length(persistent_list.size_of(group.pending))
+    yield write_length(persistent_list.size_of(group.pending))
     for leaf in persistent_list.leaves(group.pending):
         for one in leaf:
-            yield _ID.pack(one.ms, one.number) + _TIME.pack(one.delivered_ms) + _length(one.times)
-    yield _length(len(group.consumers))
+            yield (
+                _ID.pack(one.ms, one.number)
+                + _TIME.pack(one.delivered_ms)
+                + write_length(one.times)
+            )
+    yield write_length(len(group.consumers))
     for name, consumer in sorted(group.consumers.items()):
         yield write_string(name) + _TIME.pack(consumer.seen_ms)
         if code == STREAM_5:
             yield _TIME.pack(consumer.last_active_ms)
-        yield _length(persistent_list.size_of(consumer.pending))
+        yield write_length(persistent_list.size_of(consumer.pending))
         yield from _ids(consumer.pending)
     if code == STREAM_5:
         released = group.released()
-        yield _length(len(released))
+        yield write_length(len(released))
         yield from (_ID.pack(one.ms, one.number) for one in released)
 
 

@@ -231,3 +231,27 @@ def test_a_user_without_mset_is_refused_only_once(address, client):
     with Client(address, user="u", password="pw") as user:
         for count in (3, 2):
             assert written(user, sets_of(b"a", b"b"), staging) == ([b"OK", b"OK"], count)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "requests"),
+    [
+        ("list", ["a", "", "a", "7"], 1),
+        ("set", ["b", "a"], 1),
+        ("hash", [["f", "1"], ["g", "x" * 20_000]], 1),
+        ("zset", [["a", "inf"], ["b", -0.0], ["c", 1e300], ["d", "-inf"], ["e", 3]], 1),
+        ("hash", [["f", "1"], ["f", "2"]], 3),
+    ],
+)
+def test_a_small_collection_takes_one_request_and_equals_a_staged_one(
+    address, client, kind, value, requests
+):
+    lines = [{"key": "k", "type": kind, "value": value}]
+    client.execute("ACL", "SETUSER", "u", "reset", "on", ">pw", "~*", "+@all", "-restore")
+    with Client(address, user="u", password="pw") as user:
+        imported(user, lines)
+    staged = state_of(client)
+    client.set("k", "old")
+    counted = Disturbed(client, lambda _: None)
+    assert (imported(counted, lines).counts.keys, state_of(client)) == (1, staged)
+    assert counted.sent <= requests
