@@ -104,6 +104,15 @@ def test_the_clients_of_any_node_keep_a_quorum_from_being_idle(load) -> None:
         assert idle().count(False) >= 2
 
 
+def test_a_follower_that_confirms_the_reads_of_a_gateway_is_not_idle() -> None:
+    cluster = ServedCluster()
+    follower = cluster.server("follower").replica
+    demand, clock = follower.context.demand, follower.context.clock
+    time_until(cluster, lambda: demand.is_idle(clock.now_ms()))
+    follower.reads.term_report()
+    assert not demand.is_idle(clock.now_ms())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_idle", [True, False])
 def test_expiry_pauses_only_for_clients(is_idle: bool) -> None:

@@ -22,6 +22,9 @@ class TermReports:
     def current(self) -> TermReport:
         """Return this node's report; the same object for as long as nothing changes."""
         core, report = self._core, self._report
+        if not core.is_leader:
+            # Only this shows a follower that the gateway's clients wait for it.
+            self._context.demand.note(self._context.clock.now_ms())
         # A node without a leader may be an old copy of a directory that no peer has examined.
         term = core.term if core.leader_id is not None and self._context.stopped is None else 0
         configuration = core.configuration
