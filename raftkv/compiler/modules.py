@@ -23,14 +23,15 @@ COMPILED: Final = _names("""
     kv: guard status store
     kv.acl: checker requests
     kv.algorithms: numbers packed_items packed_map packed_scores persistent_list persistent_map
-    kv.algorithms: stored_keys
+    kv.algorithms: geohash hyperloglog stored_keys
     kv.apply: batch_codec exactly_once fast_path forward_markers gateway_sessions growth
     kv.apply: returned_pops small_commands state_hash tentative transactions
     kv.catalog: arguments cluster_version databases key_specs request_keys utf8
     kv.commands: counters expire generic hash_value hashes lists messages sets sorted_set_ranges
-    kv.commands: sorted_set_value sorted_sets strings
+    kv.commands: geo scan sorted_set_value sorted_sets strings
     kv.commands.json: reads requests value writes
     kv.commands.streams: entries packing value
+    kv.json: outline selection splices
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state stand_ins
     kv.old: legacy_checker
     kv.scripts: eval

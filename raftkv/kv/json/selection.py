@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 
 from raftkv.errors import CommandError
@@ -75,7 +76,7 @@ class _Selection:
         if code == paths.WILDCARD:
             return outline.children(span)
         if code == paths.FILTER:
-            return (one for one in outline.children(span) if self._passes(one, selector[1]))
+            return filter(partial(self._passes, test=selector[1]), outline.children(span))
         if outline.kind(span) != ARRAY:
             return ()
         length = outline.length(span)
@@ -88,8 +89,8 @@ class _Selection:
     def _passes(self, span: Span, test: Term) -> bool:
         code = test[0]
         if code in (paths.ANY, paths.ALL):
-            results = (self._passes(span, one) for one in islice(test, 1, None))
-            return any(results) if code == paths.ANY else all(results)
+            if_any: bool = code == paths.ANY
+            return any(self._passes(span, one) == if_any for one in islice(test, 1, None)) == if_any
         if code == paths.NOT:
             return not self._passes(span, test[1])
         self._outline.visit(span)
