@@ -118,7 +118,7 @@ def test_an_answer_too_large_to_hold_waits_at_the_leader(site):
     value = b"x" * 20_000
     site.ask(("SET", "k", value))
     site.hold_answer(("MGET", *["k"] * 100))
-    assert 0 < max(one.held_bytes() for one in site.gateway.resumer.clients) < 600_000
+    assert 0 < max(one.held_bytes() for one in site.gateway.resumer.clients) < 1_000_000
     site.cluster.network.heal()
     site.await_replies()
     assert site.client.replies == [[value] * 100]

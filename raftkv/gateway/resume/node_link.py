@@ -24,7 +24,7 @@ from raftkv.types.term_report import TermReport
 
 _HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 # The link is not read while it holds more than this of an unconfirmed answer.
-_UNCONFIRMED_BYTES: Final = 64 * 1024
+_UNCONFIRMED_BYTES: Final = 256 * 1024
 
 
 class LinkClient(Protocol):

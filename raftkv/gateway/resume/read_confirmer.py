@@ -13,7 +13,12 @@ from collections.abc import Sequence
 from typing import Final, Protocol
 
 from raftkv.gateway.clock import Clock, Timer
-from raftkv.gateway.resume.read_quorum import Respondent, choose_followers, latest_confirmed
+from raftkv.gateway.resume.read_quorum import (
+    Overload,
+    Respondent,
+    choose_followers,
+    latest_confirmed,
+)
 from raftkv.resp.term_messages import decode_answer, encode_question
 from raftkv.types.term_report import TermReport
 
@@ -21,6 +26,8 @@ from raftkv.types.term_report import TermReport
 _PATIENCE_S: Final = 0.01
 # An answer that no node has confirmed counts as lost after this much more.
 LOST_S: Final = 2.0
+# An overloaded gateway leaves reads to the leader's rounds for this long.
+_OVERLOAD_S: Final = 1.0
 
 _log = logging.getLogger("raftkv.gateway")
 
@@ -59,7 +66,10 @@ class ReadConfirmer:
         self._chosen: list[Respondent] = []
         self._sent = 0  # the number of the latest question
         self._sent_to_all = 0  # that of the latest one after followers were late
-        self._will_ask = False
+        self._reads = 0  # that wait for the next question
+        self._first_read_s = 0.0
+        self._overload = Overload()
+        self._is_overloaded = False
         self._waits: dict[HeldAnswer, _Wait] = {}
         self._timer: Timer | None = None
         self._patience_s = _PATIENCE_S
@@ -70,7 +80,7 @@ class ReadConfirmer:
     @property
     def is_quick(self) -> bool:
         """Whether followers would confirm a read about as soon as the leader's round, or sooner."""
-        return self.is_understood and len(self._chosen) > 0
+        return self.is_understood and not self._is_overloaded and len(self._chosen) > 0
 
     # ------------------------------------------------------------ nodes
 
@@ -109,14 +119,22 @@ class ReadConfirmer:
 
     def ask_soon(self) -> int:
         """Return the number of a question that is not sent yet, so it covers all reads so far."""
-        if not self._will_ask:
-            self._will_ask = True
+        if not self._reads:
+            self._first_read_s = self._clock.now_s()
             asyncio.get_running_loop().call_soon(self._ask_chosen)
+        self._reads += 1
         return self._sent + 1
 
     def _ask_chosen(self) -> None:
-        self._will_ask = False
-        self._ask(self._chosen or self._respondents)
+        reads, self._reads, chosen = self._reads, 0, self._chosen
+        took_s = self._clock.now_s() - self._first_read_s
+        self._ask(chosen or self._respondents)
+        if chosen and self._overload.ends_with(reads, took_s, chosen[-1].quickest_s):
+            self._is_overloaded = True
+            self._clock.call_later(_OVERLOAD_S, self._end_overload)
+
+    def _end_overload(self) -> None:
+        self._is_overloaded = False
 
     def _ask(self, respondents: Sequence[Respondent]) -> None:
         self._sent += 1

@@ -16,6 +16,9 @@ from raftkv.types.term_report import TermReport
 _TOLERANCE: Final = 1.25
 # The share of a new measurement in a response time that rises. One that falls is replaced.
 _WEIGHT: Final = 0.5
+# A pass is long if it takes this much more than half a round trip.
+_SHORT_PASS_S: Final = 0.0001
+_EXCESS_READS: Final = 200
 
 
 class Respondent:
@@ -27,13 +30,14 @@ class Respondent:
         answered: That of the latest question that it has answered.
         report: Its answer to that.
         response_s: How long it takes to answer; infinite if it has let a read wait too long.
+        quickest_s: Its shortest response time so far, which is about the network's round trip.
     """
 
     def __init__(self, send: Callable[[bytes], None]) -> None:
         self.send = send
         self.asked = self.answered = 0
         self.report = TermReport("", 0, "", "")
-        self.response_s = math.inf
+        self.response_s = self.quickest_s = math.inf
         self._timed = 0  # the question whose answer is being timed
         self._timed_s = 0.0
 
@@ -52,6 +56,7 @@ class Respondent:
         if not 0 < self._timed <= number:
             return has_changed
         took_s, before_s, self._timed = now_s - self._timed_s, self.response_s, 0
+        self.quickest_s = min(self.quickest_s, took_s)
         is_rising = took_s > before_s
         self.response_s = before_s + _WEIGHT * (took_s - before_s) if is_rising else took_s
         return True
@@ -102,3 +107,23 @@ def choose_followers(respondents: Sequence[Respondent]) -> list[Respondent]:
             quickest.setdefault(one.report.node_id, one)
     needed = _followers_needed(leader.report)
     return [*quickest.values()][:needed] if needed <= len(quickest) else []
+
+
+class Overload:
+    """Tells when confirming reads costs more time than it saves.
+
+    Each confirmed read costs the gateway and the leader some processor time, while all reads share
+    one round of the leader. That matters once reads wait more for each other than for the network.
+    """
+
+    def __init__(self) -> None:
+        self._excess = 0  # reads in long passes, less those in short ones
+
+    def ends_with(self, reads: int, took_s: float, round_trip_s: float) -> bool:
+        """Count the reads of one pass of the event loop; return whether to stop confirming."""
+        is_long = took_s > _SHORT_PASS_S + round_trip_s / 2
+        self._excess = max(self._excess + (reads if is_long else -reads), 0)
+        if self._excess <= _EXCESS_READS:
+            return False
+        self._excess = 0
+        return True

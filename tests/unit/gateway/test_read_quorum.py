@@ -6,7 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from raftkv.errors import ProtocolError
-from raftkv.gateway.resume.read_quorum import Respondent, choose_followers, latest_confirmed
+from raftkv.gateway.resume.read_quorum import (
+    Overload,
+    Respondent,
+    choose_followers,
+    latest_confirmed,
+)
 from raftkv.resp import gateway_frames as frames
 from raftkv.resp import term_messages
 from raftkv.resp.multiplexer import Multiplexer
@@ -76,6 +81,19 @@ def test_the_quickest_followers_are_asked_unless_a_round_is_faster():
     chosen = choose_followers([answered(leader_of(5), response_s=0.004), *followers])
     assert [one.report.node_id for one in chosen] == ["n3", "n4"]
     assert choose_followers([answered(leader_of(5), response_s=0.001), *followers]) == []
+
+
+@pytest.mark.parametrize(
+    ("passes", "round_trip_s", "is_overloaded"),
+    [
+        ([(100, 0.003), (2, 0.0001)], 0.001, True),
+        ([(100, 0.003), (2, 0.0001)], 0.050, False),
+        ([(1, 0.050), (1, 0.00005)], 0.0001, False),
+    ],
+)
+def test_confirming_ends_if_most_reads_wait_for_the_processor(passes, round_trip_s, is_overloaded):
+    overload = Overload()
+    assert any(overload.ends_with(*one, round_trip_s) for one in passes * 500) == is_overloaded
 
 
 def test_the_frames_keep_their_format():
