@@ -137,8 +137,9 @@ class Housekeeping:
             context.demand.note(now_ms)
         elif not leads:
             context.demand.note_following(ready, now_ms)
-        elif ready.committed and self._writes.clock.hurry(now_ms, context.store, context.demand):
-            context.wake()
+        elif ready.committed and context.store.status.is_expiring:
+            if context.demand.is_idle(now_ms) and self._writes.clock.hurry(context.store):
+                context.wake()
 
     def _present_stage(self) -> tuple[bool, int]:
         """Return what decides the leader's first entries; clients wait for those."""

@@ -22,7 +22,6 @@ from typing import Final
 from raftkv.engine.core import RaftCore
 from raftkv.kv.store import KvStore
 from raftkv.replica.clock.wall_clocks import majority_error_ms
-from raftkv.replica.runtime.demand import Demand
 from raftkv.seams import Clock
 from raftkv.types import LeaderTime, Term
 
@@ -237,13 +236,11 @@ class BatchClock:
         self._is_awaited = True
         return True
 
-    def hurry(self, now_ms: int, store: KvStore, demand: Demand) -> bool:
-        """Make an empty batch due if an idle node's last one left expired keys; return whether."""
+    def hurry(self, store: KvStore) -> bool:
+        """Make an empty batch due at once, unless an entry is in flight; return whether it is."""
         is_applied = store.applied_index == self._core.log.last_index
-        if is_applied and store.status.is_expiring and demand.is_idle(now_ms):
-            self._is_awaited = True
-            return True
-        return False
+        self._is_awaited = self._is_awaited or is_applied
+        return is_applied
 
     def stamp(self, store: KvStore) -> tuple[int, int]:
         """Return the timestamps (log time and lease time) for a batch proposed now."""
