@@ -28,7 +28,7 @@ READING: Final = frozenset(
     """.split()
 )
 # Those that often share a batch with reads.
-_BESIDE_READS: Final = frozenset((b"MULTI", b"PING", b"SELECT", b"TIME", b"UNWATCH"))
+_BESIDE_READS: Final = frozenset(b"CLIENT ECHO MULTI PING SELECT TIME UNWATCH".split())
 
 
 def seem_to_read(requests: list[list[bytes]], count: int) -> bool:

@@ -148,10 +148,12 @@ class TrunkEnd:
         self._flush_queue = self.service.flush_queue
         self._verified_by = transport.get_extra_info("sslcontext")
         self._expiry_s = peer_expiry_s(transport)
-        self._trunk: Trunk | None = Trunk(transport, self, is_gateway=False)
-        reads = self.service.replica.reads
-        self._answers: TermAnswers | None = TermAnswers(reads, self._trunk.send_message)
-        connection.use_transport(cast(asyncio.Transport, _TrunkTransport(self._trunk)))
+        trunk = Trunk(transport, self, is_gateway=False)
+        self._trunk: Trunk | None = trunk
+        self._answers: TermAnswers | None = TermAnswers(
+            self.service.replica.reads, trunk.send_message
+        )
+        connection.use_transport(cast(asyncio.Transport, _TrunkTransport(trunk)))
 
     def check_credentials(self) -> bool:
         """Return whether the trunk may open streams; retire it if its credentials are invalid."""
