@@ -184,10 +184,7 @@ class Interpreter:
         size = self._unchecked_bytes + _ELEMENT_BYTES * len(values)
         for value in values if isinstance(values, list) else (*values, *values.values()):
             if type(value) is bytes:
-                length = len(value)
-                size += length
-                if length > stand_ins.longest_bytes:
-                    stand_ins.longest_bytes = length
+                size += len(value)
         if size <= UNCHECKED_BYTES:
             self._unchecked_bytes = size
             return self._lua.table_from(values)
@@ -275,8 +272,6 @@ class Interpreter:
                     result = function(*args)
                     used: int = lua.get_memory_used()
                     if type(result) is bytes:
-                        if len(result) > self.stand_ins.longest_bytes:
-                            self.stand_ins.longest_bytes = len(result)
                         if used + len(result) > limit:
                             self._check_fits(result)
                             used = lua.get_memory_used()

@@ -45,35 +45,25 @@ _LOOKS: Final = re.compile(
         | struct | tostring | type | xpcall
         # A key of a table, and a field of a reply.
         | (?:\]|\.[ ]\w+) (?:[ ],[ ]\w+)* [ ]= | err | ok | big_number | verbatim_string
+        # Lua compares userdata by identity, and a long name may be a key in a table's constructor.
+        | [=~]= | \w{32,}
     )[ ]""",
     re.VERBOSE,
 )
-# Whatever could yield a long string that the host has not passed.
-_BUILDS: Final = re.compile(rb" (?:\.\.|:|string|concat|'long') |\w{%d}" % _HASHED_BYTES)
 # `tonumber` might accept such a string, but returns nil for a stand-in.
 _NUMBER: Final = re.compile(rb"\s*+[+-]?(?:inf|nan|[\da-fpx.+-]++\s*+(?:\0|\Z))", re.IGNORECASE)
-
-# What a script does with its strings.
-LOOKS: Final = 0
-PASSES_ON: Final = 1
-EQUATES: Final = 2
 
 
 class RepeatError(UndoneError):
     """A stand-in may have changed what a script did, so it must run again without any."""
 
 
-def use_of(source: bytes) -> int:
-    """Return `LOOKS`, `PASSES_ON` or `EQUATES` for a script that has compiled."""
+def may_get_stand_ins(source: bytes) -> bool:
+    """Whether a script, which has compiled, would fail if it looked at a stand-in."""
     if not 0 < len(source) <= _SOURCE_BYTES_MAX:
-        return LOOKS
+        return False
     tokens = [_simplified(one) for one in _TOKEN.finditer(source) if not one["comment"]]
-    rest = _HARMLESS.sub(b" _", b" %b " % b" ".join(tokens))
-    if _LOOKS.search(rest):
-        return LOOKS
-    if b" == " not in rest and b" ~= " not in rest:
-        return PASSES_ON
-    return LOOKS if _BUILDS.search(rest) else EQUATES
+    return not _LOOKS.search(_HARMLESS.sub(b" _", b" %b " % b" ".join(tokens)))
 
 
 def _simplified(token: re.Match[bytes]) -> bytes:
@@ -98,44 +88,27 @@ class StandIn:
 class StandIns:
     """The stand-ins of one interpreter, which is closed after the first script that gets any.
 
-    Lua compares userdata by identity. So for a script that tests equality, no text may be both a
-    stand-in and a string.
-
     Attributes:
         by_text: All that it has been given.
         held_bytes: The total length of their strings.
-        longest_bytes: The length of the longest reply that has entered Lua without `replace`.
     """
 
     def __init__(self) -> None:
         self.by_text: dict[bytes, StandIn] = {}
-        self.held_bytes = self.longest_bytes = 0
+        self.held_bytes = 0
         self._source = b""
-        self._args: tuple[bytes, ...] = ()
-        self._use: int | None = None
-        # Hashes of the strings that `replace` has let through.
-        self._entered: set[int] = set()
+        self._are_possible: bool | None = None
 
-    def begin(self, source: bytes, args: tuple[bytes, ...]) -> None:
-        """Note the script that runs next, and its arguments; an empty `source` gets no stand-in."""
-        self._source, self._args, self._use, self.longest_bytes = source, args, None, 0
-        if self._entered:
-            self._entered = set()
+    def begin(self, source: bytes) -> None:
+        """Note the script that runs next; an empty `source` gets no stand-in."""
+        self._source, self._are_possible = source, None
 
     def are_possible(self) -> bool:
         """Whether the running script may get stand-ins."""
-        use = self._use
-        if use is None:
-            use = self._use = use_of(self._source)
-            if use == EQUATES:
-                self._entered.update(map(hash, self._args))
-        return use != LOOKS
-
-    def may_have_misled(self) -> bool:
-        """Whether the script may have compared a stand-in with its own string."""
-        if self._use != EQUATES or not self.by_text:
-            return False
-        return self.longest_bytes >= min(map(len, self.by_text))
+        are_possible = self._are_possible
+        if are_possible is None:
+            are_possible = self._are_possible = may_get_stand_ins(self._source)
+        return are_possible
 
     def replace(self, values: Iterable[Any], added: list[StandIn]) -> Iterator[Any]:
         """Yield the values, with stand-ins for the strings beyond a crowd; collect the new ones."""
@@ -149,11 +122,9 @@ class StandIns:
                 step = len(value) // _HASHED_BYTES + 1
                 hashed = len(value), value[: step - 2 : -step]
                 count = counts[hashed] = counts.get(hashed, 0) + 1
-                if count > CROWD and hash(value) not in self._entered and not _NUMBER.match(value):
+                if count > CROWD and not _NUMBER.match(value):
                     added.append(self.by_text.setdefault(value, StandIn(value)))
                     self.held_bytes += len(value)
                     yield added[-1]
                     continue
-                if self._use == EQUATES:
-                    self._entered.add(hash(value))
                 yield value

@@ -8,7 +8,7 @@ from raftkv.config.schema import Limits
 from raftkv.kv.apply.registry import PARSERS
 from raftkv.kv.lua import interpreter, stand_ins
 from raftkv.kv.lua.effects import ScriptClock, Scripting
-from raftkv.kv.lua.stand_ins import LOOKS, use_of
+from raftkv.kv.lua.stand_ins import may_get_stand_ins
 from raftkv.kv.store import KvStore
 from tests.support.due_jobs import DELAYED, PROMOTE, READY, promotion, similar_job
 from tests.support.kv.commands import command
@@ -62,13 +62,10 @@ def test_a_backlog_is_promoted_through_stand_ins(run, made):
         ("local t = {} for _, one in ipairs(jobs) do table.insert(t, one) end return t", JOBS),
         ("local t = {} for _, one in ipairs(jobs) do t[#t + 1] = one end return t", JOBS),
         ("local i, n = 0, #jobs while i < n do i = i + 1 end return jobs[i]", JOBS[-1]),
-        ("local n = #jobs return #last ~= n and last ~= jobs[n - 1] and last == jobs[n]", 1),
         ("return redis.call('SET', ('k%d'):format(1) .. 'x', last) ~= 'x' and last", JOBS[-1]),
         ("return tonumber(last) or last", JOBS[-1]),
-        ("return last == redis.call('ZRANGE', '" + DELAYED + "', 1, -1)[#jobs - 1]", 1),
-        ("return jobs[11] == redis.call('ZRANGE', '" + DELAYED + "', 10, -1)[1]", 1),
     ],
-    ids=range(11),
+    ids=range(8),
 )
 def test_a_stand_in_is_passed_on_as_its_string(run, made, rest, reply):
     assert (run("EVAL", READ + rest, 0), made) == (reply, [40])
@@ -84,6 +81,11 @@ def test_a_stand_in_is_passed_on_as_its_string(run, made, rest, reply):
         "return #type(last) == 6",
         "local r = redis return #r.sha1hex(last) == 40",
         "local x = ... pcall(function() x = last:len() end) return x == 2000",
+        "return last == ARGV[1]",
+        "return not (last ~= ARGV[1])",
+        "return last == ARGV[1].sub(ARGV[1], 1)",
+        "return last == table['concat'](ARGV)",
+        "return last == redis.call('ECHO', last)",
         "return last == ARGV[1] .. ''",
         "return last == '' .. ARGV[1]",
         "return last == ARGV[1]:sub(1)",
@@ -95,15 +97,10 @@ def test_a_stand_in_is_passed_on_as_its_string(run, made, rest, reply):
         "-- '\rreturn type(last) == 'string' -- '",
         "local x = '\\'' return type(last) == 'string' -- '",
     ],
-    ids=range(17),
+    ids=range(22),
 )
 def test_a_script_that_might_notice_a_stand_in_gets_none(run, made, rest):
     assert (run("EVAL", READ + rest, 0, JOBS[-1]), made) == (1, [])
-
-
-@pytest.mark.parametrize("rest", ["last == ARGV[1]", "not (last ~= ARGV[1])"])
-def test_an_argument_stays_equal_to_its_string(run, made, rest):
-    assert (run("EVAL", f"{READ}return {rest}", 0, JOBS[-1]), made) == (1, [39])
 
 
 @pytest.mark.parametrize(
@@ -114,13 +111,18 @@ def test_an_argument_stays_equal_to_its_string(run, made, rest):
         "return last:find('id') == 3",
         "return #table.concat(jobs) == 100000",
         "table.sort(jobs) return #jobs == 50",
-        f"return last == redis.call('ZRANGE', '{DELAYED}', -1, -1)[1]",
-        "return last == redis.call('ECHO', last)",
     ],
 )
 @pytest.mark.parametrize("name", ["EVAL", "EVAL_RO"])
 def test_a_script_that_looks_at_a_stand_in_runs_again_with_strings(run, made, name, rest):
     assert (run(name, READ + rest, 0, b"{"), made) == (1, [40])
+
+
+def test_a_long_name_in_a_constructor_finds_its_string(run):
+    names = [f"job{number}" + "a" * 200 for number in range(100, 150)]
+    run("RPUSH", "names", *names)
+    keep = f"local keep = {{{names[-1]} = true}} "
+    assert run("EVAL", keep + "return keep[redis.call('LRANGE', 'names', 0, -1)[50]]", 0) == 1
 
 
 def test_a_number_gets_no_stand_in(run, made):
@@ -157,7 +159,7 @@ def test_a_script_that_runs_again_gets_no_more_time(made):
 
 def test_stand_ins_count_as_memory():
     lua = interpreter.Interpreter(lambda: None)
-    lua.stand_ins.begin(PROMOTE.encode(), ())
+    lua.stand_ins.begin(PROMOTE.encode())
     with pytest.raises(interpreter.ScriptStoppedError, match="bytes of memory"):
         lua.table_from([similar_job(number, 20_000) for number in range(4000)])
     assert lua.stand_ins.held_bytes
@@ -165,7 +167,7 @@ def test_stand_ins_count_as_memory():
 
 def test_only_these_globals_are_allowed(run):
     names = run("EVAL", "local t = {} for name in pairs(_G) do t[#t + 1] = name end return t", 0)
-    allowed = {name.decode() for name in names if use_of(b"return " + name) != LOOKS}
+    allowed = {name.decode() for name in names if may_get_stand_ins(b"return " + name)}
     assert allowed == {
         "_VERSION",
         "ARGV",
