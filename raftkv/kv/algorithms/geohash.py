@@ -8,7 +8,7 @@ operations that IEEE 754 defines exactly.
 
 from __future__ import annotations
 
-from math import inf, isinf, sqrt
+from math import inf, isinf, nextafter, sqrt
 from typing import Final, NamedTuple
 
 PI: Final = 3.141592653589793
@@ -180,6 +180,12 @@ def _spread_bounds(middle: float, reach: float, highest: float) -> tuple[int, in
         return 0, _EVEN_BITS
     first, last = _cell(middle - reach, highest, _BITS), _cell(middle + reach, highest, _BITS)
     return _spread(first), _spread(last)
+
+
+def score_from(bound: int) -> float:
+    """Return the lowest score that is not below a bound. On the map's edges, not all are exact."""
+    score = float(bound)
+    return nextafter(score, inf) if int(score) < bound else score
 
 
 def ranges_around(center: Point, height: float, width: float) -> list[tuple[int, int]]:

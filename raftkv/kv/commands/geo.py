@@ -22,6 +22,7 @@ from raftkv.kv.algorithms.geohash import (
     geohash_of,
     point_of,
     ranges_around,
+    score_from,
     score_of,
 )
 from raftkv.kv.algorithms.interruptible import in_order
@@ -372,7 +373,8 @@ def _search(keyspace: Keyspace, key: bytes, search: _Search) -> list[_Match]:
     everywhere = PI * EARTH_RADIUS
     window = Window(center, min(up, everywhere), min(reach, everywhere))
     for low, high in ranges_around(center, min(up, everywhere), min(reach, everywhere)):
-        for score, member in value.part(value.count_below(low), value.count_below(high)):
+        first, end = value.count_below(score_from(low)), value.count_below(score_from(high))
+        for score, member in value.part(first, end):
             if not window.may_hold(score):
                 continue
             point = point_of(score)

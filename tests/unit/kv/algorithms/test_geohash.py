@@ -20,6 +20,9 @@ from raftkv.kv.algorithms.geohash import (
     score_of,
     sine,
 )
+from raftkv.kv.store import KvStore
+from tests.support.kv.commands import command
+from tests.support.kv.driver import apply
 
 PLACES = st.builds(Point, st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
 
@@ -68,3 +71,11 @@ def test_known_places():
     assert geohash_of(score_of(palermo)) == b"sqc8b49rny0"
     assert distance(palermo, catania) == pytest.approx(166274, abs=1)
     assert distance(Point(0, 0), Point(180, 0)) == pytest.approx(math.pi * 6372797.560856)
+
+
+def test_a_point_on_the_eastern_edge_is_found_by_every_build():
+    """Its score is above 2**53, where the compiled build would round an integer bound."""
+    search = command("GEOSEARCH", "g", "FROMMEMBER", "p", "BYRADIUS", 0, "m")
+    store = KvStore()
+    apply(store, [command("GEOADD", "g", 180, 0, "p")])
+    assert store.execute(search) == [b"p"]
