@@ -31,7 +31,6 @@ COMPILED: Final = _names("""
     kv.commands: geo scan sorted_set_value sorted_sets strings
     kv.commands.json: reads requests value writes
     kv.commands.streams: entries packing value
-    kv.json: outline selection splices
     kv.lua: calls dry_run effects interpreter replies runner runtime script_state stand_ins
     kv.old: legacy_checker
     kv.scripts: eval
