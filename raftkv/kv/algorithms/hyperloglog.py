@@ -40,6 +40,9 @@ _ZEROS_MAX: Final = 64
 
 # Estimates that are remembered, each with its string.
 _RECENT_ESTIMATES: Final = 128
+# The same for several strings together, such as those of the days of a month.
+_RECENT_UNIONS: Final = 16
+_RECENT_UNION_BYTES: Final = 32 * _DENSE_BYTES
 
 _TOP_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
@@ -293,6 +296,8 @@ def cardinality(hlls: list[bytes]) -> int:
     """
     if len(hlls) == 1 and len(hlls[0]) <= _DENSE_BYTES:
         return _recent_cardinality(hlls[0])
+    if sum(map(len, hlls)) <= _RECENT_UNION_BYTES:
+        return _recent_union(tuple(hlls))
     return estimate(merged(hlls))
 
 
@@ -300,6 +305,11 @@ def cardinality(hlls: list[bytes]) -> int:
 def _recent_cardinality(hll: bytes) -> int:
     """Redis keeps the estimate in the string, which would make counting a write here."""
     return estimate(registers_of(hll))
+
+
+@lru_cache(maxsize=_RECENT_UNIONS)
+def _recent_union(hlls: tuple[bytes, ...]) -> int:
+    return estimate(merged(hlls))
 
 
 def _tau(share: float) -> float:

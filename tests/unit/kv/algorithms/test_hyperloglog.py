@@ -23,7 +23,7 @@ def test_an_unchanged_sketch_is_estimated_once(monkeypatch: pytest.MonkeyPatch) 
     hll = encode_registers(b"\1" * 9 + bytes(REGISTERS - 9))
     assert hyperloglog.cardinality([hll]) == hyperloglog.cardinality([hll, hll]) == 9
     monkeypatch.setattr(hyperloglog, "estimate", None)
-    assert hyperloglog.cardinality([hll]) == 9
+    assert hyperloglog.cardinality([hll]) == hyperloglog.cardinality([hll, hll]) == 9
 
 
 @pytest.mark.parametrize("value", [50, 51, 63])
