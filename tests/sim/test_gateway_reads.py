@@ -125,6 +125,13 @@ def test_an_answer_too_large_to_hold_waits_at_the_leader(site):
     assert site.gateway.resumer.counters.resumed == 0
 
 
+def test_a_confirmed_read_reaches_the_slow_log(site):
+    site.ask(("CONFIG", "SET", "slowlog-log-slower-than", 0))
+    assert site.round_trips(GET) == 1
+    (entries,) = site.ask(("SLOWLOG", "GET", 1000))
+    assert [entry[3] for entry in entries].count([b"GET", b"k"]) == 1
+
+
 def test_a_connection_with_tracking_gets_a_round(site):
     site.ask(("HELLO", 3), ("CLIENT", "TRACKING", "ON"))
     assert site.round_trips(GET) == 2

@@ -101,7 +101,8 @@ class FlushQueue:
         self._is_flushing = True
         try:
             for pipeline in dirty:
-                pipeline.flush()
+                if pipeline.dirty:
+                    pipeline.flush()
         finally:
             self._is_flushing = False
             while self._writers:

@@ -11,8 +11,8 @@ An entry for each would slow down a node that is already busy, so those of simil
 limited. The limit grows with the delay, because a long one may have its cause among them.
 
 Not measured: waits that the client asks for (`BLPOP`), and requests that this node answers at once,
-such as `PING` and reads at the levels `lease`, `bounded` and `stale`. A threshold of 0 logs these
-too, as taking no time, and gives each command of a run or transaction its own entry.
+such as `PING` and reads at the levels `bounded` and `stale`. A threshold of 0 logs these too, as
+taking no time, and gives each command of a run or transaction its own entry.
 """
 
 from __future__ import annotations
@@ -111,6 +111,12 @@ class SlowlogSampler:
                     self._note_slow(each, before_ms)
                 self._logged.clear()
                 break
+
+    def look_at(self, writer: Flushable) -> None:
+        """Like `look`, for requests that have finished without a turn, as some reads do."""
+        if self.slow_ms is not None:
+            self._note_slow(writer, self._clock.now_ms() - self.slow_ms)
+            self._logged.clear()
 
     def _note_slow(self, writer: Flushable, before_ms: int) -> None:
         settings = writer.settings

@@ -225,9 +225,10 @@ class ClientConnection(asyncio.Protocol):
                 usage.last_command = requests[-1][0][:_SHOWN_BYTES]
                 usage.request_count += len(requests)
                 (trace or pipeline).take(requests)
-            if pipeline.dirty or (
-                pipeline.replies.ready and not pipeline.replies.is_ready_deferred
-            ):
+            if pipeline.dirty:
+                service.slow_requests.look_at(pipeline)
+                pipeline.flush()
+            elif pipeline.replies.ready and not pipeline.replies.is_ready_deferred:
                 pipeline.flush()
         except Exception as error:
             pipeline.break_off(error)
