@@ -114,8 +114,8 @@ class SlowlogSampler:
 
     def look_at(self, writer: Flushable) -> None:
         """Like `look`, for requests that have finished without a turn, as some reads do."""
-        if self.slow_ms is not None:
-            self._note_slow(writer, self._clock.now_ms() - self.slow_ms)
+        if (slow_ms := self.slow_ms) is not None:
+            self._note_slow(writer, self._clock.now_ms() - slow_ms)
             self._logged.clear()
 
     def _note_slow(self, writer: Flushable, before_ms: int) -> None:
