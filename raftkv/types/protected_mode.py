@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final
 
 DENIED: Final = (
@@ -24,6 +25,8 @@ def denial_in(replies: Sequence[object]) -> str:
     return next((error for error in errors if error.startswith("DENIED ")), "")
 
 
+# Each new connection asks, and parsing an address is slow.
+@lru_cache(maxsize=1024)
 def is_other_machine(peer: str, own: str) -> bool:
     """Whether a connection from the IP address `peer` to `own` comes from another machine.
 
