@@ -160,7 +160,7 @@ class RedisSource:
         try:
             if address.password:
                 user = (address.user,) if address.user else ()
-                self._execute("AUTH", *user, address.password)
+                self.execute("AUTH", *user, address.password)
             self._selected = 0
             self._select(database or 0)
             self._read_info(database)
@@ -228,7 +228,7 @@ class RedisSource:
 
     def _info(self) -> dict[str, str]:
         """Return the fields of INFO; empty if the command is not available."""
-        (reply,) = self._execute_all([("INFO",)])
+        (reply,) = self.execute_all([("INFO",)])
         if _is_forbidden(reply) or _is_unknown(reply):
             return {}
         lines = self._checked("INFO", reply).decode(errors="replace").splitlines()
@@ -236,7 +236,7 @@ class RedisSource:
 
     def _hello(self) -> dict[str, str]:
         """Return the INFO fields that can be derived from HELLO, which every user may send."""
-        (reply,) = self._execute_all([("HELLO",)])
+        (reply,) = self.execute_all([("HELLO",)])
         if isinstance(reply, list):
             reply = dict(zip(reply[::2], reply[1::2], strict=False))
         if not isinstance(reply, dict):
@@ -251,7 +251,7 @@ class RedisSource:
         counts: dict[int, int] = {}
         for one in range(_DATABASES_MAX) if database is None else (database,):
             if one != self._selected:
-                (reply,) = self._execute_all([("SELECT", one)])
+                (reply,) = self.execute_all([("SELECT", one)])
                 if _is_forbidden(reply):
                     self.left_out.hides_databases = True
                     self.left_out.refused.append(
@@ -261,7 +261,7 @@ class RedisSource:
                 if isinstance(reply, RequestError):
                     break
                 self._selected = one
-            counts[one] = self._execute("DBSIZE")
+            counts[one] = self.execute("DBSIZE")
         return counts
 
     def _check_role(self, info: Mapping[str, str], *, has_keys: bool) -> None:
@@ -289,7 +289,7 @@ class RedisSource:
         return crc32(f"{self._run_id} {database}".encode())
 
     def _read_libraries(self) -> list[bytes]:
-        (payload,) = self._execute_all([("FUNCTION", "DUMP")])
+        (payload,) = self.execute_all([("FUNCTION", "DUMP")])
         if isinstance(payload, RequestError):
             if not (_is_unknown(payload) or self.left_out.one_database):
                 self.left_out.hides_libraries = True
@@ -304,7 +304,7 @@ class RedisSource:
 
     def _read_indexes(self) -> Indexes | None:
         def send(command: Command) -> Any:
-            return self._execute_all([command])[0]
+            return self.execute_all([command])[0]
 
         self._select(0)
         try:
@@ -331,12 +331,12 @@ class RedisSource:
         If that is unknown, the set is empty and `left_out` says why.
         """
         # A raftkv node hides keys from a restricted user's SCAN, and then refuses RANDOMKEY.
-        if _is_key_forbidden(self._execute_all([("RANDOMKEY",)])[0]):
+        if _is_key_forbidden(self.execute_all([("RANDOMKEY",)])[0]):
             self.left_out.refused.append(f"{_FORBIDDEN}, if there are any")
             return set()
         if not self.is_part:
             return None
-        (nodes,) = self._execute_all([("CLUSTER", "NODES")])
+        (nodes,) = self.execute_all([("CLUSTER", "NODES")])
         if isinstance(nodes, RequestError):
             self.left_out.refused.append(f"keys that {self._place} lacks in its slots: {nodes}")
             return set()
@@ -351,7 +351,7 @@ class RedisSource:
                 place = name
                 yield place, []
             while True:
-                cursor, found = self._execute("SCAN", self._cursor, "COUNT", BATCH_KEYS)
+                cursor, found = self.execute("SCAN", self._cursor, "COUNT", BATCH_KEYS)
                 for keys in self._batches(list(dict.fromkeys(found))):
                     yield place, self._dumps(keys, database)
                 self._cursor = int(cursor)
@@ -373,12 +373,12 @@ class RedisSource:
     def _select(self, database: int) -> None:
         # Some servers and proxies that have only database 0 reject SELECT.
         if database != self._selected:
-            self._execute("SELECT", database)
+            self.execute("SELECT", database)
             self._selected = database
 
     def _batches(self, keys: Sequence[bytes]) -> Iterator[list[bytes]]:
         """Group keys into batches whose dumps fit `BATCH_BYTES`."""
-        sizes = self._execute_all([("MEMORY", "USAGE", key) for key in keys])
+        sizes = self.execute_all([("MEMORY", "USAGE", key) for key in keys])
         group: list[bytes] = []
         total = 0
         for key, size in zip(keys, sizes, strict=True):
@@ -397,7 +397,7 @@ class RedisSource:
         requests: list[tuple[Any, ...]] = [("TIME",)]
         for key in keys:
             requests += (("PTTL", key), ("DUMP", key))
-        clock, *replies = self._execute_all(requests)
+        clock, *replies = self.execute_all(requests)
         if isinstance(clock, RequestError):
             # TIME is not among the commands of +@read.
             now_ms = time.time_ns() // 1_000_000
@@ -419,15 +419,15 @@ class RedisSource:
                 records.append(record)
         return records
 
-    def _execute(self, *args: Any) -> Any:
-        return self._checked(args[0], self._execute_all([args])[0])
+    def execute(self, *args: Any) -> Any:
+        return self._checked(args[0], self.execute_all([args])[0])
 
     def _checked(self, name: str, reply: Any) -> Any:
         if isinstance(reply, RequestError):
             raise RaftKvError(f"{self._place}: {name}: {reply}")
         return reply
 
-    def _execute_all(self, requests: Sequence[Sequence[Any]]) -> list[Any]:
+    def execute_all(self, requests: Sequence[Sequence[Any]]) -> list[Any]:
         """Send requests as a pipeline, and return a reply or an error for each."""
         if not requests:
             return []
