@@ -68,14 +68,13 @@ class DefaultClients(Application):
     """
 
     def __init__(
-        self, cluster: ProductionCluster, patience_s: float, directory: Path | None = None,
-        url: str = "",
-    ) -> None:  # fmt: skip
+        self, cluster: RealCluster, patience_s: float, directory: Path | None = None, url: str = ""
+    ) -> None:
         super().__init__(cluster, patience_s, directory, url)
-        self.environment |= {
-            "NODE_URLS": " ".join(url_of(cluster.entry(node)) for node in cluster.nodes),
-            "NODE_EXTRA_CA_CERTS": str(cluster.app.cacert),
-        }
+        urls = (url_of(cluster.entry(node)) for node in cluster.nodes)
+        self.environment["NODE_URLS"] = " ".join(urls)
+        if isinstance(cluster, ProductionCluster):
+            self.environment["NODE_EXTRA_CA_CERTS"] = str(cluster.app.cacert)
         self._records = self._directory / "records"
         self._records.mkdir()
         self._processes: list[subprocess.Popen[bytes]] = []
