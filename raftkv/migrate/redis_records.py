@@ -16,7 +16,7 @@ from raftkv.kv.json.canonical import canonical
 from raftkv.kv.json.limits import DEPTH_MAX, TOO_DEEP, TOO_LARGE
 from raftkv.kv.rdb.convert import has_producers, to_supported_encoding
 from raftkv.kv.rdb.reader import DOCUMENT_HEAD, MODULE, STRING, kind_of, open_value, read_items
-from raftkv.kv.rdb.skip import ARRAY
+from raftkv.kv.rdb.skip import ARRAY, UNKNOWN_TYPE
 from raftkv.kv.rdb.writer import write_value
 from raftkv.migrate.indexes import Indexes
 
@@ -115,8 +115,10 @@ class LeftOut:
             reason = _BEYOND_LIMITS.get(error.message, UNREADABLE)
             self.skip(record.database, record.key, reason)
             return None
-        except ProtocolError:
-            self.skip(record.database, record.key, UNREADABLE)
+        except ProtocolError as error:
+            is_unknown = str(error).startswith(UNKNOWN_TYPE)
+            reason = _unknown_type(record.value[0]) if is_unknown else UNREADABLE
+            self.skip(record.database, record.key, reason)
             return None
         if not kind_of(value):
             self.skip(record.database, record.key, _skip_reason(value))
@@ -203,4 +205,8 @@ def _skip_reason(value: bytes) -> str:
         return "values of Redis modules"
     if code == ARRAY:
         return "arrays, a type that raftkv does not have"
+    return _unknown_type(code)
+
+
+def _unknown_type(code: int) -> str:
     return f"values of the type {code}, which this version does not know"

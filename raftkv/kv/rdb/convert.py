@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftkv.errors import ProtocolError
 from raftkv.kv.rdb.reader import (
     EXPIRING_HASH,
     EXPIRING_HASHES,
@@ -21,7 +20,7 @@ from raftkv.kv.rdb.reader import (
 )
 from raftkv.kv.rdb.skip import (
     FIELD_TTL_TYPES,
-    VALKEY_HASH,
+    check_dialect,
     counted,
     skip_producers,
     skip_stream,
@@ -52,8 +51,7 @@ def to_supported_encoding(value: bytes, *, of_valkey: bool, items_max: int = _AN
     """
     reader = RdbReader(value, bytes_max=0, items_max=items_max)
     code = reader.take(1)[0]
-    if of_valkey and code > VALKEY_HASH:
-        raise ProtocolError(f"unknown RDB value type {code}")
+    check_dialect(code, of_valkey=of_valkey)
     if code == _RC_PACKED_HASH:
         return bytes((PACKED_EXPIRING_HASH,)) + bytes(TIME_BYTES) + value[1:]
     if code != _RC_HASH:

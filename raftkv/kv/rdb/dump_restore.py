@@ -2,10 +2,14 @@
 
 The parser decodes the payload, and the log holds the decoded value. Replay therefore does not
 depend on Redis' many encodings, and a malformed payload never reaches the log.
+
+A payload of any RDB version is read if we know its codes, because servers give a new layout a new
+code. The version only tells Valkey's codes from those of Redis.
 """
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64encode
 from typing import Any, Final
 
 import msgspec
@@ -37,12 +41,15 @@ from raftkv.kv.rdb.convert import VERSION_OF_VALKEY_MIN, to_supported_encoding
 from raftkv.kv.rdb.reader import (
     CODES,
     EXPIRING_HASHES,
+    MODULE,
     STREAM_5,
     TOO_LARGE,
     RdbReader,
     kind_of,
     read_items,
+    read_length,
 )
+from raftkv.kv.rdb.skip import UNKNOWN_TYPE
 from raftkv.kv.rdb.streams import StoredStream, build_stream, read_stream
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.state.collection import charge
@@ -57,8 +64,6 @@ BAD_TTL: Final = "ERR Invalid TTL value, must be >= 0"
 BAD_IDLE_TIME: Final = "ERR Invalid IDLETIME value, must be >= 0"
 BAD_FREQUENCY: Final = "ERR Invalid FREQ value, must be >= 0 and <= 255"
 
-# The RDB versions that are read: up to Redis 8.8, and Valkey 9.
-_VERSIONS_READ: Final = frozenset((*range(15), VERSION_OF_VALKEY_MIN))
 # The RDB version of the payloads that an import creates; every release of raftkv reads it.
 VERSION_OF_IMPORTS: Final = 11
 # The versions that DUMP writes, each the oldest that supports the encoding.
@@ -100,17 +105,15 @@ def seal(body: bytes, version: int) -> bytes:
 
 
 def unseal(payload: bytes) -> bytes:
-    """Verify and remove a payload's version and checksum.
+    """Remove a payload's version and checksum, and verify the checksum unless it is 0.
 
     Raises:
-        CommandError: The payload is corrupt, or has an unknown version.
+        CommandError: The payload is corrupt.
     """
-    body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]
-    if (
-        len(payload) < FOOTER_BYTES
-        or _version_of(payload) not in _VERSIONS_READ
-        or crc64(body) != int.from_bytes(checksum, "little")
-    ):
+    body = payload[:-_CHECKSUM_BYTES]
+    checksum = int.from_bytes(payload[-_CHECKSUM_BYTES:], "little")
+    # Redis computes no checksum for the keys of an atomic slot migration.
+    if len(payload) < FOOTER_BYTES or (checksum and checksum != crc64(body)):
         raise CommandError(WRONG_CHECKSUM)
     return body[:-2]
 
@@ -137,7 +140,7 @@ def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
         reader = RdbReader(body, bytes_max=limits.request_bytes_max, items_max=items_max)
         code = reader.take(1)[0]
         if not (kind := kind_of(body)):
-            raise ProtocolError("unknown value type")
+            raise _unknown_type(code, reader)
         if kind == "stream":
             stored = read_stream(code, reader)
             texts = [item for entry in stored.entries for item in entry[2]]
@@ -153,8 +156,10 @@ def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
             value = _checked(kind, value)
         if reader.position != len(body):
             raise ProtocolError("trailing bytes after the value")
-    except ProtocolError:
-        raise CommandError(BAD_DATA) from None
+    except ProtocolError as error:
+        # An unknown code may come from a newer server, so it is named; other damage is not.
+        detail = f": {error}" if str(error).startswith("unknown ") else ""
+        raise CommandError(BAD_DATA + detail) from None
     if kind == Document.type_name:
         return Opcode.RESTORE_JSON, Document.type_code, canonical(value[0], limits.value_bytes_max)
     if texts:
@@ -166,6 +171,15 @@ def _read(payload: bytes, limits: Limits) -> tuple[Opcode, int, bytes]:
         raise CommandError(TOO_LARGE)
     has_deadlines = len(value) > len(texts) and kind == "hash"
     return opcode, (ExpiringHash if has_deadlines else _FAMILIES[kind]).type_code, packed
+
+
+def _unknown_type(code: int, reader: RdbReader) -> ProtocolError:
+    if code != MODULE:
+        return ProtocolError(f"{UNKNOWN_TYPE} {code}")
+    # The id has a name of nine letters of six bits each, and ten bits for the encoding.
+    module_id = read_length(reader)
+    name = urlsafe_b64encode(module_id.to_bytes(8))[:9].decode()
+    return ProtocolError(f"unknown module type {name} in encoding {module_id & 1023}")
 
 
 def _checked_fields(items: list[Any]) -> tuple[list[bytes], list[Any]]:

@@ -66,7 +66,7 @@ def skip_string(reader: RdbReader) -> None:
         read_length(reader)
         reader.take(packed_size)
     else:
-        raise ProtocolError("unknown string encoding")
+        raise ProtocolError(f"unknown string encoding {length:#x}")
 
 
 def _skip_double(reader: RdbReader) -> None:
@@ -95,6 +95,12 @@ _ELEMENTS_OF_VALKEY: Final = {**_ELEMENTS, VALKEY_HASH: (skip_string, skip_strin
 _ARRAY_ELEMENTS: Final = {0: skip_string, 1: _skip_double, 2: _skip_double, 3: skip_string}
 
 
+def check_dialect(code: int, *, of_valkey: bool) -> None:
+    """Raise `ProtocolError` for a type code of Valkey that must not be read as one of Redis."""
+    if of_valkey and code > VALKEY_HASH:
+        raise ProtocolError(f"{UNKNOWN_TYPE} {code} of Valkey")
+
+
 def skip_value(code: int, reader: RdbReader, *, of_valkey: bool = False) -> None:
     """Skip a value.
 
@@ -106,8 +112,7 @@ def skip_value(code: int, reader: RdbReader, *, of_valkey: bool = False) -> None
     Raises:
         ProtocolError: The type is unknown, or the data is truncated.
     """
-    if of_valkey and code > VALKEY_HASH:
-        raise ProtocolError(f"{UNKNOWN_TYPE} {code}")
+    check_dialect(code, of_valkey=of_valkey)
     if code in (24, 25):
         reader.take(TIME_BYTES)
     if code in PACKED or code in (STRING, 23, 25):

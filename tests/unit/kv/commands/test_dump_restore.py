@@ -41,7 +41,7 @@ def outcome(store: KvStore, payload: bytes) -> object:
     try:
         command = restore(payload, b"REPLACE")
     except CommandError as error:
-        return error.message
+        return error.message.partition(": unknown ")[0]
     return apply(store, [command])[0]
 
 
@@ -99,7 +99,9 @@ def test_damage_is_refused_or_gives_another_value(body: bytes) -> None:
     for place in range(len(sealed)):
         damaged = sealed[:place] + bytes((sealed[place] ^ 1 << place % 8,)) + sealed[place + 1 :]
         assert outcome(store, damaged) == dump_restore.WRONG_CHECKSUM
-        assert outcome(store, sealed[:place]) == dump_restore.WRONG_CHECKSUM
+        # A truncated payload can end in zeros, and so seem to have no checksum.
+        refusals = (dump_restore.WRONG_CHECKSUM, dump_restore.BAD_DATA)
+        assert outcome(store, sealed[:place]) in refusals
     allowed = ("OK", dump_restore.BAD_DATA, redis_format.TOO_LARGE, redis_format.TOO_MANY)
     for place, byte in enumerate(body):
         assert outcome(store, seal(body[:place], 10)) == dump_restore.BAD_DATA
@@ -226,12 +228,42 @@ def test_newer_encodings_are_checked_like_the_others():
         restore(seal(b"\x1b\x80\x01\0\0\0" + bytes(1000), 14))
 
 
-def test_versions_that_are_not_known_are_refused() -> None:
-    body = PAYLOADS["a plain list"]
-    assert unseal(seal(body, 11)) == body
-    for payload in (seal(body, 15), seal(body, 81), seal(b"", 0)[1:], b""):
-        with pytest.raises(CommandError, match="version or checksum"):
-            unseal(payload)
+@pytest.mark.parametrize("version", [15, 79, 81])
+def test_a_newer_version_with_known_codes_is_logged_like_an_older_one(version: int) -> None:
+    for body in (PAYLOADS["a plain list"], PAYLOADS["a stream of Redis 7.2"], b"\0\x01v"):
+        assert restore(seal(body, version)) == restore(seal(body, 11))
+    functions = seal(unseal(newer_payloads.FUNCTIONS_OF_REDIS), version)
+    assert len(list(read_payload(functions, LIMITS))) == 1
+
+
+def test_the_version_tells_whose_code_22_a_payload_has() -> None:
+    body = unseal(newer_payloads.HASH_OF_VALKEY)
+    assert restore(seal(body, 81)) == restore(newer_payloads.HASH_OF_VALKEY)
+    assert outcome(KvStore(), seal(body, 15)) == dump_restore.BAD_DATA
+
+
+@pytest.mark.parametrize(
+    ("body", "version", "named"),
+    [
+        (b"\x28\0", 15, "RDB value type 40"),
+        (b"\x18\0", 81, "RDB value type 24 of Valkey"),
+        (unseal(newer_payloads.ARRAY_OF_REDIS), 14, "RDB value type 28"),
+        (document(b"\0\x01", 5), 15, "module type ReJSON-RL in encoding 5"),
+        (b"\0\xc4", 15, "string encoding 0xc4"),
+        (b"\x12\x01\x03", 15, "quicklist container type 3"),
+    ],
+    ids=lambda one: one if isinstance(one, str) else "",
+)
+def test_an_unknown_code_is_named(body: bytes, version: int, named: str) -> None:
+    with pytest.raises(CommandError, match=f"^ERR Bad data format: unknown {named}$"):
+        restore(seal(body, version))
+
+
+def test_the_checksum_0_means_none() -> None:
+    sealed = seal(PAYLOADS["a plain list"], 14)
+    assert restore(sealed[:-8] + bytes(8)) == restore(sealed)
+    for payload in (sealed[:-8] + b"\x01" + bytes(7), bytes(9), b""):
+        assert outcome(KvStore(), payload) == dump_restore.WRONG_CHECKSUM
 
 
 def cbor(digits: str) -> bytes:
