@@ -1,7 +1,8 @@
 """Reads a Redis append-only file (AOF), either a single file or a manifest and its parts.
 
-The whole log is read before the first key is written, so a damaged log imports nothing. As in
-Redis, an incomplete command or transaction at the very end is dropped.
+The whole log is read before the first key is written, so a damaged log imports nothing, and
+neither does one with an unknown write. As in Redis, an incomplete command or transaction at the
+very end is dropped.
 """
 
 from __future__ import annotations
@@ -119,7 +120,7 @@ class AppendOnlyLog:
         """Replay the next file of the AOF.
 
         Raises:
-            RaftKvError: The file is damaged.
+            RaftKvError: The file is damaged, or has a command whose effects are not known.
         """
         self._earlier_bytes += self._position
         self._replay.begin_file()
@@ -167,8 +168,11 @@ class AppendOnlyLog:
             else:
                 queued.append(read[0])
             if not in_transaction:
-                for command in () if name == b"DISCARD" else queued:
-                    self._replay.execute(command)
+                try:
+                    for command in () if name == b"DISCARD" else queued:
+                        self._replay.execute(command)
+                except RaftKvError as error:
+                    raise RaftKvError(f"byte {start}: {error}") from None
                 queued, start = [], self._position
 
     def _advance(self, position: int) -> None:

@@ -7,6 +7,7 @@ from typing import Final
 
 from raftkv.kv.commands.index_schema import arguments_of
 from raftkv.kv.state.system.indexes import Schema
+from raftkv.migrate.aof_commands import REWRITE
 from raftkv.migrate.indexes import (
     OTHER_DATABASE,
     SYNONYMS,
@@ -22,7 +23,7 @@ from raftkv.migrate.redis_records import Command, LeftOut
 _NAME: Final = re.compile(
     rb"_?FT\._?(CREATE|ALTER|DROP|DROPINDEX|ALIAS(?:ADD|UPDATE|DEL)|SYNUPDATE|RESTORE)(IFN?X)?"
 )
-_REWRITE: Final = "cannot be replayed; run BGREWRITEAOF on the source first"
+_REWRITE: Final = f"cannot be replayed; {REWRITE}"
 
 
 def change_indexes(indexes: Indexes, command: Command, database: int, left_out: LeftOut) -> bool:

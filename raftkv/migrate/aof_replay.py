@@ -5,7 +5,7 @@ data, and importing it again is safe.
 
 No key expires during the replay: the clock is frozen at `now_ms`, and `now_ms` is added to every
 deadline and subtracted again on output. If a command fails, its keys are skipped rather than
-imported with a wrong value.
+imported with a wrong value. If its keys are not known, the replay fails.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 from raftkv.config.schema import Limits
 from raftkv.encoding.text import printable
 from raftkv.errors import CommandError, ProtocolError, RaftKvError
+from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.algorithms.numbers import parse_integer
 from raftkv.kv.apply.batch_codec import BATCH_VERSION_WITHOUT_HISTORY, encode_batch
 from raftkv.kv.apply.registry import PARSERS
@@ -34,8 +35,19 @@ from raftkv.kv.rdb.reader import (
 from raftkv.kv.rdb.writer import write_value
 from raftkv.kv.scripts import functions
 from raftkv.kv.store import KvStore
+from raftkv.migrate.aof_commands import (
+    IGNORED,
+    KNOWN,
+    REWRITE,
+    WRITES,
+    is_confined,
+    shown_name,
+    unknown_effects,
+    without_asking,
+)
 from raftkv.migrate.aof_indexes import change_indexes
 from raftkv.migrate.aof_json import DELETIONS, JsonDialect
+from raftkv.migrate.aof_slots import SLOT_COMMANDS, STILL_MOVING, SlotMoves
 from raftkv.migrate.deadlines import replaced_keys, timed
 from raftkv.migrate.indexes import Indexes
 from raftkv.migrate.jsonl import LINE_BYTES_MAX
@@ -50,9 +62,6 @@ _LIMITS: Final = Limits(
 # Deadlines beyond this (after the year 3900) are not shifted, because they might overflow.
 _FAR_MS: Final = (1 << 46) - (1 << 43)
 _SCRIPTS: Final = frozenset((b"EVAL", b"EVALSHA", b"FCALL"))
-_REWRITE: Final = "run BGREWRITEAOF on the source first"
-# These change no key. The last two concern only idempotent producers.
-_IGNORED: Final = frozenset(b"PING PUBLISH SPUBLISH SCRIPT REPLCONF XCFGSET XIDMPRECORD".split())
 # Options of XTRIM, and of XADD before the id, and their numbers of values.
 _XADD_OPTIONS: Final = {
     b"NOMKSTREAM": 0, b"KEEPREF": 0, b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"IDMP": 2,
@@ -117,6 +126,7 @@ class AofReplay:
         self._table = standard_commands()
         self._databases: dict[int, _Database] = defaultdict(partial(_Database, now_ms))
         self._selected = 0
+        self._moves = SlotMoves()
 
     # ------------------------------------------------------------ input
 
@@ -145,13 +155,13 @@ class AofReplay:
         """Replay one command other than MULTI and EXEC.
 
         Raises:
-            RaftKvError: It is malformed in a way that makes the rest of the log meaningless.
+            RaftKvError: It is unknown or malformed, and may have changed any key.
         """
         if change_indexes(self.indexes, logged, self._selected, self._left_out):
             return
         if _names_producer(logged) and len(logged) > 1:
             self._databases[self._selected].with_producers.add(logged[1])
-        for command in _equivalent(logged, self.json_dialect):
+        for command in _equivalent(without_asking(logged), self.json_dialect):
             try:
                 self._execute(name_of(command), command)
             except CommandError as error:
@@ -170,6 +180,8 @@ class AofReplay:
             databases.clear()
         elif name == b"FLUSHDB":
             databases.pop(self._selected, None)
+        elif name in SLOT_COMMANDS:
+            self._drop_slots(self._moves.follow(command))
         elif name.startswith(b"FUNCTION|"):
             self._change_libraries(name, command)
         elif name in (b"MOVE", b"COPY") and len(command) > 2:
@@ -188,11 +200,13 @@ class AofReplay:
                 del database.keys[key]
         keys = [command[position] for position in key_positions(command)]
         reads_others = name == b"SORT" and sort_patterns(command)
-        for key in list(database.keys) if reads_others else keys:
+        used = [*keys, *database.keys] if reads_others else keys
+        for key in used:
             self._load(database, key)
-        lost = next((one for one in map(database.keys.get, keys) if isinstance(one, _Lost)), None)
+        lost = next((one for one in map(database.keys.get, used) if isinstance(one, _Lost)), None)
         if lost is not None:
-            for key in keys:
+            # SORT does not change its source.
+            for key in keys[1:] if name == b"SORT" else keys:
                 self._put(database, key, lost)
             return
         if time := timed(command):
@@ -212,6 +226,11 @@ class AofReplay:
             (remaining,) = database.apply(_parse(b"JSON.GET", keys[0]))
             if self.json_dialect.deletes_key(remaining):
                 self._put(database, keys[0], None)
+
+    def _drop_slots(self, slots: set[int]) -> None:
+        for database in self._databases.values() if slots else ():
+            for key in [key for key in database.keys if key_slot(key) in slots]:
+                self._put(database, key, None)
 
     def _restore(self, command: Command) -> None:
         time = timed(command)
@@ -246,21 +265,23 @@ class AofReplay:
                 self.libraries.clear()
             for code in functions.read_payload(command[2], _LIMITS):
                 self.add_library(code)
+        else:
+            raise CommandError("ERR unknown command")
 
     def _lose(self, command: Command, error: CommandError) -> None:
-        """Exclude the keys of a failed command from the import."""
+        """Exclude the keys of a failed command from the import; raise if they are not known."""
         name = name_of(command)
-        shown = printable(name[:40])
+        shown = shown_name(name)
         keys = [command[position] for position in key_positions(command)]
-        if not takes_keys(name):
-            # Nearly all commands of modules and newer servers name their key first.
-            keys = list(command[1:2])
-        unknown = with_module_hint("cannot be replayed", name)
-        if name in _SCRIPTS or not keys:
-            note = f"the effects of {shown}, which {unknown}; {_REWRITE}"
-            if note not in self._left_out.refused:
-                self._left_out.refused.append(note)
-        cause = unknown if "unknown command" in str(error) else f"failed ({error})"
+        if is_confined(name):
+            keys, cause = [*command[1:2]], with_module_hint("cannot be replayed", name)
+        elif name in _SCRIPTS or name not in KNOWN or (name in WRITES and not keys):
+            raise RaftKvError(unknown_effects(name))
+        else:
+            cause = f"failed ({error}); {REWRITE}"
+        note = f"the effects of {shown}, which cannot be replayed"
+        if not keys and note not in self._left_out.refused:
+            self._left_out.refused.append(note)
         for key in keys:
             database = self._databases[self._selected]
             if not isinstance(database.keys.get(key), _Lost):
@@ -319,6 +340,8 @@ class AofReplay:
                     continue
                 if not is_wanted(number):
                     self._left_out.databases[number] += 1
+                elif self._moves.is_arriving(key):
+                    self._left_out.skip(number, key, STILL_MOVING)
                 elif isinstance(held, _Lost):
                     self._left_out.skip(number, key, held.reason)
                 else:
@@ -359,7 +382,7 @@ def _equivalent(command: Command, json_dialect: JsonDialect) -> list[Command]:
     A server logs only commands that took effect, so their conditions need no check.
     """
     name = command[0].upper()
-    if name in _IGNORED:
+    if name in IGNORED:
         return []
     if name.startswith(b"JSON."):
         return json_dialect.equivalent(command)

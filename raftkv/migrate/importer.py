@@ -3,7 +3,8 @@
 A JSON file can be imported any number of times, because each key is replaced as a whole; a batch
 with an unknown outcome is simply sent again. RESP commands are sent unchanged and retried only by
 the client's exactly-once mechanism; an outcome that stays unknown ends the import. A transaction is
-sent as one request for each database that it uses.
+sent as one request for each database that it uses. A file that begins like an append-only file is
+sent only up to its first unknown command, since the later ones may depend on that.
 
 Invariant: everything before `Importer.offset` is acknowledged, and a key or command starts there,
 so a later import can resume at that offset.
@@ -11,7 +12,9 @@ so a later import can resume at that offset.
 
 from __future__ import annotations
 
+import re
 import time
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import groupby
@@ -34,7 +37,8 @@ from raftkv.kv.catalog.databases import (
     parse_database,
     prefix_in,
 )
-from raftkv.kv.catalog.key_specs import key_positions
+from raftkv.kv.catalog.key_specs import key_positions, name_of
+from raftkv.migrate.aof_commands import IGNORED, KNOWN, is_confined, unknown_effects, without_asking
 from raftkv.migrate.deadlines import ExpiryWatch
 from raftkv.migrate.indexes import OTHER_DATABASE, Named, arguments_in, named_or_reason
 from raftkv.migrate.jsonl import (
@@ -68,6 +72,8 @@ _BATCH_COMMANDS = 512
 _BATCH_BYTES = 512 * 1024
 # Bytes examined to detect the format.
 _HEAD_BYTES = 64
+# The first bytes of an append-only file.
+_LOG_HEAD = re.compile(rb"REDIS|VALKEY|#TS:|\*\d\r\n\$\d\r\n(SELECT|MULTI)\r\n")
 _CONNECTION_COMMANDS = frozenset(
     {b"WATCH", b"UNWATCH", b"QUIT", b"MONITOR"} | {b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"}
 )
@@ -176,7 +182,14 @@ class Importer:
                 "the file was converted to UTF-16, which breaks the byte lengths of Redis commands"
             )
         self.offset += len(self._stream.read(len(mark)))
-        self._run_commands()
+        self._run_commands(is_log=self._begins_like_a_log(head))
+
+    def _begins_like_a_log(self, head: bytes) -> bool:
+        if self.offset and self._stream.seekable():
+            self._stream.seek(0)
+            head = self._stream.read(_HEAD_BYTES)
+            self._stream.seek(self.offset)
+        return _LOG_HEAD.match(head.removeprefix(BOM_UTF8)) is not None
 
     # ------------------------------------------------------------ keys
 
@@ -293,10 +306,10 @@ class Importer:
 
     # ------------------------------------------------------------ commands
 
-    def _run_commands(self) -> None:
+    def _run_commands(self, *, is_log: bool) -> None:
         batch: list[_FileRequest] = []
         count = size = 0
-        requests = self._requests()
+        requests = self._requests(is_log=is_log)
         while True:
             try:
                 request = next(requests, None)
@@ -320,7 +333,7 @@ class Importer:
                 self._send_commands(batch)
                 batch, count, size = [], 0, 0
 
-    def _requests(self) -> Iterator[_FileRequest]:
+    def _requests(self, *, is_log: bool) -> Iterator[_FileRequest]:
         """Yield the commands, and each transaction once it is complete."""
         watch = ExpiryWatch()
         selected, position = self.database, self.offset
@@ -335,7 +348,8 @@ class Importer:
             selected = selected if chosen is None else chosen
             request = _FileRequest([], selected, size, selected)
             if chosen is None and name not in (b"MULTI", b"EXEC", b"DISCARD"):
-                _check(command, position - size, None if queued else position)
+                command = without_asking(command)
+                _check(command, position - size, None if queued else position, is_log=is_log)
                 command, database = _located_command(command, selected)
                 request = _FileRequest([command], database, size, selected)
                 key = watch.expired_key(command, database, time.time_ns() // 1_000_000)
@@ -502,13 +516,14 @@ def selected_by(command: Command) -> int | None:
         raise RaftKvError(f"SELECT must name a database from 0 to {DATABASES - 1}") from None
 
 
-def _check(command: Command, start: int, end: int | None) -> None:
+def _check(command: Command, start: int, end: int | None, *, is_log: bool) -> None:
     """Reject commands that change connection state, since batches use several connections.
 
     Args:
         command: The command.
         start: Its offset.
         end: The offset after it; None in a transaction, where an import cannot resume.
+        is_log: Also reject a command that may have changed any key.
     """
     name = command[0].upper()
     if name in _CONNECTION_COMMANDS or request_of(command).stateful:
@@ -516,6 +531,9 @@ def _check(command: Command, start: int, end: int | None) -> None:
         raise UnimportableError(
             f"byte {start}: {text} changes connection state and cannot be imported", end
         )
+    full_name = name_of(command)
+    if is_log and not (full_name in KNOWN or full_name in IGNORED or is_confined(full_name)):
+        raise UnimportableError(f"byte {start}: {unknown_effects(full_name)}", end)
 
 
 def _is_refusal(reply: RaftKvError) -> bool:

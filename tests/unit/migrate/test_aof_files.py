@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from io import BufferedReader, BytesIO
 
 import pytest
 
 from raftkv.client.protocol import encode_request
 from raftkv.errors import RaftKvError
+from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.commands.streams.group_value import FIRST_RELEASED
+from raftkv.kv.rdb.dump_restore import seal
 from raftkv.kv.rdb.reader import RdbReader
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.migrate.aof_files import AppendOnlyLog, listed_files, manifest_at
@@ -95,14 +98,88 @@ def test_transactions_databases_and_annotations_are_followed():
 
 def test_a_key_that_cannot_be_replayed_is_left_out_with_its_copies():
     saved = file_of(database(0, entry(b"module", OF_A_MODULE), entry(b"gone", OF_A_MODULE)))
-    lines = ("DEL gone", "SET k 1", "NEW.INCR k", "RENAME k l", "ARSET a 0 x", "SET a 1")
+    lines = ("DEL gone", "SET k 1", "VADD k", "RENAME k l", "ARSET a 0 x", "SET a 1")
     log, records = replay(saved + log_of(*lines))
     assert list(records) == [(0, b"a")]
     assert list(log.left_out.keys) == [
         "values of Redis modules",
-        "keys changed by NEW.INCR, which cannot be replayed",
+        "keys changed by VADD, which cannot be replayed (raftkv lacks this module)",
     ]
-    assert "the effects of EVAL" in next(replay(log_of("EVAL x 0"))[0].left_out.lines())
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("LMOVEM from to LEFT RIGHT COUNT 2", "LMOVEM"),
+        ("new.join 2 to from", "NEW.JOIN"),
+        ("JSON.COPY from to", "JSON.COPY"),
+        ("FT.ADD index to 1 FIELDS f v", "FT.ADD"),
+        ("SFLUSH 0 16383", "SFLUSH"),
+        ("CLUSTER DROPSLOT 1", "CLUSTER DROPSLOT"),
+        ("FUNCTION RENAME a b", "FUNCTION RENAME"),
+        ("FUNCTION RESTORE damaged", "FUNCTION RESTORE"),
+        ("EVAL x 1 from", "EVAL"),
+        ("TRIMSLOTS RANGES 2 0 5", "TRIMSLOTS"),
+        ("TRIMSLOTS RANGES 1 0 16384", "TRIMSLOTS"),
+        ("TRIMSLOTS EXCEPT 1 0 5", "TRIMSLOTS"),
+    ],
+)
+def test_a_write_that_may_have_changed_any_key_ends_the_replay(line, name):
+    before = log_of("RPUSH from a b", "RPUSH to c")
+    with pytest.raises(RaftKvError, match=f"^byte {len(before)}: {name} .*BGREWRITEAOF"):
+        replay(before + log_of(line, "RPUSH to d"))
+
+
+def test_a_command_that_changes_no_key_is_reported_without_blaming_one():
+    log, records = replay(log_of("SET SET 1", "CONFIG SET maxmemory 1"))
+    assert (list(records), log.left_out.keys) == ([(0, b"SET")], {})
+    assert "CONFIG SET" in log.left_out.refused[0]
+
+
+def test_an_unknown_option_costs_only_the_keys_of_its_command():
+    log, records = replay(log_of("RPUSH a 1", "LMOVE a b LEFT MIDDLE", "SET k 1"))
+    assert list(records) == [(0, b"k")]
+    assert re.match("2 keys, .* by LMOVE, .*BGREWRITEAOF", next(log.left_out.lines()))
+
+
+def test_what_sort_makes_of_a_key_that_is_left_out_is_left_out():
+    lines = ("RPUSH l 1", "SET w1 a NEWOPTION", "SORT l GET w* STORE out")
+    assert (0, b"out") not in replay(log_of(*lines))[1]
+
+
+A, B = key_slot(b"a"), key_slot(b"b")
+
+
+@pytest.mark.parametrize(
+    "line", [f"TRIMSLOTS RANGES 2 0 0 {A - 1} {A}", f"cluster flushslot {A} ASYNC"]
+)
+def test_the_keys_of_a_slot_that_moved_away_are_dropped(line):
+    saved = file_of(database(0, entry(b"{a}saved", string(b"1")), entry(b"{a}m", OF_A_MODULE)))
+    data = saved + log_of("SET a 5", "SET {a}2 5", "SET b 5", line, "INCR a")
+    assert strings(data) == {(0, b"a"): (b"1", 0), (0, b"b"): (b"5", 0)}
+
+
+def test_a_key_that_moved_here_is_restored_even_without_a_checksum():
+    payload = STRING_OF_REDIS[:-8] + bytes(8)
+    restore = encode_request((b"RESTORE-ASKING", b"k", b"%d" % LATER, payload, b"ABSTTL"))
+    assert strings(restore) == {(0, b"k"): (b"text", LATER)}
+
+
+def test_the_partial_keys_of_an_unfinished_migration_are_left_out():
+    begin = "CLUSTER SYNCSLOTS ESTABLISH SOURCE id NAME {0} SLOTSRANGE {1} {1}".format
+    lines = (begin("one", A), begin("two", B), "SET a 1", "SET b 1")
+    log, records = replay(log_of(*lines, "CLUSTER SYNCSLOTS FINISH STATE SUCCESS NAME two"))
+    assert list(records) == [(0, b"b")]
+    assert re.match("1 key, such as a: .*still moving", next(log.left_out.lines()))
+
+
+@pytest.mark.parametrize(("code", "version"), [(40, 15), (24, 81)])
+def test_a_restored_value_of_an_unknown_type_is_left_out_with_its_code(code, version):
+    values = {b"new": bytes((code, 0)), b"k": string(b"v")}
+    restores = ((b"RESTORE", key, b"0", seal(value, version)) for key, value in values.items())
+    log, records = replay(b"".join(map(encode_request, restores)))
+    assert list(records) == [(0, b"k")]
+    assert f"type {code}" in next(log.left_out.lines())
 
 
 def test_stream_commands_of_newer_servers_are_replayed():

@@ -13,6 +13,7 @@ from click.testing import Result
 from raftkv import Client
 from raftkv.client.protocol import encode_request
 from raftkv.config.schema import Limits
+from raftkv.kv.rdb.dump_restore import seal
 from tests.support.cli.rdb import database, entry, file_of, log_of, string
 from tests.support.cli.runner import run_command
 
@@ -249,3 +250,34 @@ def test_commands_for_the_cluster_may_have_transactions(address, client, tmp_pat
     assert run_command(["import", str(file), "-n", address, "--offset", offset]).exit_code == 0
     with Client(f"redis://{address}/1") as second:
         assert (client.get("n"), second.get("n")) == (b"6", b"11")
+
+
+MOVES = log_of("SELECT 0", "RPUSH a 1 2", "RPUSH b 3", "LMOVEM a b LEFT LEFT COUNT 2", "RPOP b")
+
+
+def test_a_log_with_an_unknown_write_imports_nothing(address, client, tmp_path):
+    (tmp_path / "a.aof").write_bytes(MOVES)
+    result = run_command(["import", str(tmp_path / "a.aof"), "-n", address])
+    assert (result.exit_code, client.keys()) == (1, [])
+    assert "LMOVEM" in result.stderr
+    assert "BGREWRITEAOF" in result.stderr
+
+
+@pytest.mark.parametrize("offset", [0, len(log_of("SELECT 0"))])
+def test_a_part_of_a_log_is_sent_only_up_to_an_unknown_write(address, client, tmp_path, offset):
+    (file := tmp_path / "a.1.incr.aof").write_bytes(MOVES)
+    result = run_command(["import", str(file), "-n", address, "--offset", str(offset)])
+    assert (result.exit_code, client.lrange("b", 0, -1)) == (1, [b"3"])
+    assert "LMOVEM" in result.stderr
+    assert "BGREWRITEAOF" in result.stderr
+
+
+def test_other_files_of_commands_continue_after_an_unknown_one(address, client):
+    result = run_command(["import", "-n", address], input=log_of("NEW k", "SET k v"))
+    assert (result.exit_code, client.get("k")) == (1, b"v")
+
+
+def test_a_part_of_a_log_may_have_keys_that_moved_in_and_modules(address, client):
+    moved = encode_request((b"RESTORE-ASKING", b"k", b"0", seal(string(b"v"), 14)))
+    result = run_command(["import", "-n", address], input=log_of("SELECT 0", "BF.ADD f a") + moved)
+    assert ("1 failed" in result.output, client.get("k")) == (True, b"v")
