@@ -514,9 +514,11 @@ def _report(facts: dict[str, Any], place: str, steps: list[str], target: Target)
     lines.append("  To set one, restore with --new-password USER=FILE, or use ACL SETUSER later.")
     if not facts["dry_run"]:
         lines += [
-            "Stop the old cluster before clients use this one.",
-            "Update other configs and profiles that pin the old one:",
-            f"  raftkv pin FILE... --replace --cluster-id {facts['cluster_id']}",
+            "If this is a copy, as for staging or a rehearsal, the original can keep running.",
+            "Only if it replaces the original cluster:",
+            "  Stop the original before clients use this one.",
+            "  Update the other configs and profiles that pin the original:",
+            f"    raftkv pin FILE... --replace --cluster-id {facts['cluster_id']}",
         ]
     click.echo("\n".join([*lines, *steps]))
 

@@ -279,3 +279,14 @@ def test_a_pin_is_replaced_unless_it_still_guards_another_directory(tmp_path):
     assert files(tmp_path) == before
     assert "--set node.cluster_id=" in run("file --config node1.toml --set node.data_dir=other")
     assert pin() == cluster_id
+
+
+@pytest.mark.parametrize("destination", ["--dir staging", "--config node1.toml"])
+def test_only_someone_who_replaces_a_cluster_is_told_to_stop_it(destination):
+    write_cluster(".")
+    common, _, replacement = run(f"file {destination}").partition("Only if it replaces the")
+    assert "Stop" not in common
+    assert "pin" not in common
+    assert "the original can keep running" in common
+    assert "  Stop the original" in replacement
+    assert "raftkv pin FILE... --replace" in replacement
