@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from raftkv.cli import terminal
-from raftkv.cli.options import Target, target_options
+from raftkv.cli.options import Target, offline_if
 from raftkv.cli.transfers import STDIO, counted, file_errors, on_interrupt, summarise
 from raftkv.errors import IndefiniteError, RaftKvError
 from raftkv.kv.catalog.databases import DATABASES
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from raftkv.cli.commands.migrate.import_sources import Opened
     from raftkv.migrate.importer import Importer
     from raftkv.migrate.redis_importer import RedisImporter
+    from raftkv.migrate.users import UserReport
 
 _TOLERANCE_MS = 2000
 
@@ -45,10 +46,14 @@ _TOLERANCE_MS = 2000
     metavar="MS",
     help=f"Difference in expiry that --compare accepts; default: {_TOLERANCE_MS}.",
 )
-@target_options
+@click.option("--check", is_flag=True, callback=lambda _context, _option, value: value or None,
+              help="Say whether a running Redis fits; needs no cluster.")  # fmt: skip
+@click.option("--users", is_flag=True, help="Also copy the users of a running Redis.")
+@offline_if("check")
 def import_(
     file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
-    is_log: bool, values_only: bool, compare: bool, tolerance_ms: int | None, target: Target,
+    is_log: bool, values_only: bool, compare: bool, tolerance_ms: int | None,
+    check: bool | None, users: bool, target: Target,
 ) -> None:  # fmt: skip
     """Load keys from a file, standard input or a running Redis server.
 
@@ -61,12 +66,26 @@ def import_(
     Each key is replaced as a whole, so importing keys again is safe. RESP commands are sent
     unchanged, and each is executed exactly once.
 
-    With --compare, the exit code is 0 only if everything was compared and nothing differs.
+    With --compare, the exit code is 0 only if everything was compared and nothing differs. With
+    --check, it is 0 only if everything was checked and fits.
     """
     with on_interrupt("nothing was imported"):
         from raftkv.cli.commands.migrate.import_sources import ImportOptions, open_source
+        from raftkv.migrate.redis_source import is_address
 
     choices = ImportOptions(offset, database, into, keep_existing, is_log, values_only)
+    if (check or users) and not is_address(file):
+        raise click.UsageError("--check and --users require a running Redis: give its URL.")
+    if check:
+        if compare or offset or keep_existing or tolerance_ms is not None:
+            raise click.UsageError("--check uses no cluster: omit the options of an import.")
+        from raftkv.cli.commands.migrate.import_check import check_source
+
+        check_source(file, choices, target)
+        return
+    if users and (compare or into is not None):
+        # After --into, a rule about a database would be about other keys.
+        raise click.UsageError("--users cannot be combined with --compare or --into.")
     if compare:
         if offset:
             raise click.UsageError("--compare reads the whole source: omit --offset.")
@@ -83,6 +102,9 @@ def import_(
         stack.enter_context(file_errors(file))
         with on_interrupt("nothing was imported"):
             opened = open_source(file, choices, target, stack)
+        copied = opened.copy_users() if users and opened.copy_users else None
+        if copied:
+            opened.importer.left_out.refused += copied.left_out
         try:
             with file_errors(file):
                 opened.importer.run()
@@ -91,7 +113,7 @@ def import_(
             unknown = isinstance(error, IndefiniteError | KeyboardInterrupt)
             kind = IndefiniteError if unknown else RaftKvError
             raise kind(f"{str(error) or 'interrupted'}\n{_how_to_resume(opened, error)}") from None
-    _report(opened.importer, time.monotonic() - began_s, target)
+    _report(opened.importer, time.monotonic() - began_s, target, copied)
 
 
 def _how_to_resume(opened: Opened, error: BaseException) -> str:
@@ -119,7 +141,9 @@ def _report_losses(importer: Importer | RedisImporter) -> None:
         click.echo(f"{click.style('left out:', fg='yellow')} {shown}", err=True)
 
 
-def _report(importer: Importer | RedisImporter, seconds: float, target: Target) -> None:
+def _report(
+    importer: Importer | RedisImporter, seconds: float, target: Target, users: UserReport | None
+) -> None:
     """Print the summary of an import, and exit with 1 if it is incomplete."""
     from raftkv.migrate.redis_importer import RedisImporter
 
@@ -151,6 +175,11 @@ def _report(importer: Importer | RedisImporter, seconds: float, target: Target) 
     if counts.indexes:
         text += f", search indexes: {counts.indexes}"
         shown["indexes"] = counts.indexes
+    if users:
+        text += f", users: {len(users.copied)} copied, {len(users.unchanged)} unchanged"
+        if "default" in users.copied:
+            text += "; default now also accepts its password of Redis"
+        shown["users"] = {"copied": users.copied, "unchanged": users.unchanged}
     if isinstance(importer, RedisImporter) or importer.left_out.is_incomplete:
         shown |= importer.left_out.as_json()
     summarise(shown, target, text, err=False)

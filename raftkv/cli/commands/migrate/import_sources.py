@@ -12,6 +12,7 @@ import os
 import re
 import sys
 import time
+from collections.abc import Callable
 from gzip import GzipFile
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, cast
@@ -34,6 +35,7 @@ from raftkv.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
 from raftkv.migrate.redis_importer import RedisImporter
 from raftkv.migrate.redis_records import Clients, ImportSource
 from raftkv.migrate.redis_source import RedisSource, is_address, parse_address
+from raftkv.migrate.users import UserReport, copy_users
 from raftkv.system.text_files import decode, encoding_of
 
 # Magic bytes of a gzip file.
@@ -73,11 +75,13 @@ class Opened(NamedTuple):
         importer: The importer to run.
         advice: Format string that says how to resume; takes the offset and the offset plus one.
         is_piped: A resumed import will not see the commands before its offset.
+        copy_users: Copies the users, if the source is a running Redis.
     """
 
     importer: Importer | RedisImporter
     advice: str
     is_piped: bool = False
+    copy_users: Callable[[], UserReport] | None = None
 
 
 def open_source(
@@ -98,7 +102,7 @@ def open_for_comparison(
 ) -> ImportSource:
     """Open the same sources as `open_source`; commands count by the keys that they result in."""
     if is_address(name):
-        return _connect(name, choices, stack, verb="compare")
+        return connect_redis(name, choices, stack, verb="compare")
     if not choices.is_log and name.lower().removesuffix(".gz").endswith(".incr.aof"):
         raise click.UsageError("FILE has only the latest changes: compare its directory.")
     file = _manifest_or_stream(name, stack)
@@ -123,7 +127,7 @@ def _manifest_or_stream(name: str, stack: contextlib.ExitStack) -> Path | Binary
     return manifest_at(Path(name)) or stack.enter_context(Path(name).open("rb"))
 
 
-def _connect(
+def connect_redis(
     address: str, choices: ImportOptions, stack: contextlib.ExitStack, *, verb: str
 ) -> RedisSource:
     """Connect to a running Redis."""
@@ -148,14 +152,14 @@ def _open_redis(
     address: str, choices: ImportOptions, target: Target, stack: contextlib.ExitStack
 ) -> Opened:
     """Connect to a running Redis, and to the cluster."""
-    source = _connect(address, choices, stack, verb="import")
+    source = connect_redis(address, choices, stack, verb="import")
     clients = open_clients(target, stack, exactly_once=True)
     show = stack.enter_context(shown_progress("import", source.key_count, as_bytes=False))
     importer = RedisImporter(
         clients, source, keep_existing=choices.keep_existing, into=choices.into,
         offset=choices.offset, progress=lambda _place, keys: show(keys),
     )  # fmt: skip
-    return Opened(importer, "with --offset {}")
+    return Opened(importer, "with --offset {}", copy_users=lambda: copy_users(source, clients(0)))
 
 
 def _replay_manifest(

@@ -1,0 +1,1 @@
+"""Says whether a running Redis fits into raftkv, for `raftkv import --check`."""
