@@ -6,7 +6,7 @@ a large collection is read in pages.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from raftkv.errors import ProtocolError, RequestError
 from raftkv.kv.catalog.databases import MARK
 from raftkv.kv.commands.json.value import Document
 from raftkv.kv.rdb.dump_restore import FOOTER_BYTES, is_of_valkey
-from raftkv.kv.rdb.reader import EXPIRING_HASHES, kind_of, open_value, read_items
+from raftkv.kv.rdb.reader import kind_of, open_value, read_items
 from raftkv.kv.rdb.streams import read_stream
 from raftkv.migrate.fit.memory import Footprint, Shape
 from raftkv.migrate.redis_records import (
@@ -33,6 +33,12 @@ _LENGTHS: Final = {
     "hash": "HLEN", "list": "LLEN", "set": "SCARD", "zset": "ZCARD", "stream": "XLEN",
 }  # fmt: skip
 _SCANS: Final = {"hash": "HSCAN", "set": "SSCAN", "zset": "ZSCAN"}
+# The command that returns a small collection, and its arguments after the key. Parsing this reply
+# is several times faster than decoding a DUMP.
+_READS: Final = {
+    "hash": ("HGETALL",), "set": ("SMEMBERS",), "list": ("LRANGE", "0", "-1"),
+    "zset": ("ZRANGE", "0", "-1"),
+}  # fmt: skip
 _PAGE_ELEMENTS: Final = 1000
 
 
@@ -77,9 +83,11 @@ class KeySurvey:
             cursor, page = self._call(*command, cursor or 0, "COUNT", count)
             yield page
 
-    def _ask(self, keys: Sequence[bytes], *command: str) -> Iterator[tuple[bytes, Any]]:
+    def _ask(
+        self, keys: Sequence[bytes], *command: str, after: Sequence[str] = ()
+    ) -> Iterator[tuple[bytes, Any]]:
         """Send a command for each key, and yield the replies about keys that can be read."""
-        replies = self._source.execute_all([(*command, key) for key in keys])
+        replies = self._source.execute_all([(*command, key, *after) for key in keys])
         for key, reply in zip(keys, replies, strict=True):
             if isinstance(reply, RequestError):
                 self.unread.add(key, f"Redis answers {' '.join(command)} with {_code(reply)}")
@@ -109,12 +117,18 @@ class KeySurvey:
             else:
                 batch.append(key)
                 if (total := total + size) > BATCH_BYTES:
-                    self._read_whole(batch)
+                    self._read_whole(batch, kinds)
                     batch, total = [], 0
-        self._read_whole(batch)
+        self._read_whole(batch, kinds)
 
-    def _read_whole(self, keys: Sequence[bytes]) -> None:
-        for key, payload in self._ask(keys, "DUMP"):
+    def _read_whole(self, keys: Sequence[bytes], kinds: Mapping[bytes, str]) -> None:
+        for kind, (command, *after) in _READS.items():
+            some = [key for key in keys if kinds[key] == kind]
+            for key, strings in self._ask(some, command, after=after):
+                shape = Shape(kind)
+                shape.add(len(strings) // (2 if kind == "hash" else 1), strings)
+                self._count(key, shape)
+        for key, payload in self._ask([key for key in keys if kinds[key] not in _READS], "DUMP"):
             found = Record(key, payload[:-FOOTER_BYTES], 0, self._database)
             if record := self.misfits.supported(found, of_valkey=is_of_valkey(payload)):
                 try:
@@ -179,16 +193,14 @@ class KeySurvey:
 
 
 def _shape_of(value: bytes) -> tuple[Shape, list[bytes]]:
-    """Measure an RDB value; also return the names of a stream's groups and consumers."""
+    """Measure a stream or a document in RDB form; also return a stream's groups and consumers."""
     code, reader = open_value(value)
     shape = Shape(kind_of(value))
     if shape.kind == "stream":
         stream = read_stream(code, reader)
         shape.add(len(stream.entries), list(chain.from_iterable(one[2] for one in stream.entries)))
         return shape, [name for one in stream.groups for name in (one.name, *one.consumers)]
-    items = list(read_items(code, reader))
-    width = 3 if code in EXPIRING_HASHES else 2 if shape.kind in ("hash", "zset") else 1
-    shape.add(len(items) // width, [item for item in items if type(item) is bytes])
+    shape.add(1, list(read_items(code, reader)))
     return shape, []
 
 
