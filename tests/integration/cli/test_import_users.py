@@ -181,7 +181,8 @@ def test_over_tls_and_with_a_disabled_command(move: Move, tmp_path: Path) -> Non
     port = free_port()
     settings = [
         "--tls-port", str(port), "--bind", "127.0.0.1", "--tls-auth-clients", "no",
-        "--tls-cert-file", str(tmp_path / "node1.pem"), "--tls-key-file", str(tmp_path / "node1-key.pem"),
+        "--tls-cert-file", str(tmp_path / "node1.pem"),
+        "--tls-key-file", str(tmp_path / "node1-key.pem"),
         "--tls-ca-cert-file", str(tmp_path / "ca.pem"), "--rename-command", "FLUSHALL", "",
     ]  # fmt: skip
     url = f"rediss://shop:secret@127.0.0.1:{port}?ssl_ca_certs={tmp_path / 'ca.pem'}"
