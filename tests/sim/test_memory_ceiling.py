@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftkv.kv.apply import growth
-from raftkv.kv.catalog.cluster_version import DATABASE_LIMITS
+from raftkv.kv.catalog.cluster_version import DATABASE_LIMITS, LIVE_MOVES
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.replica.memory.dataset_limit import DatasetLimit
 from tests.support.sim.run import run_seed
@@ -64,3 +64,30 @@ def test_a_command_that_the_limit_of_a_database_undoes_has_no_effect(monkeypatch
     monkeypatch.setattr(DatasetLimit, "gap_ms", 500)
     run_seed(seed, duration_ms=15_000)
     assert any(errors) or seed != LIMIT_SEED
+
+
+FENCE_SEED = 10_800_400
+MORE_FENCE_SEEDS = [pytest.param(FENCE_SEED + n, marks=pytest.mark.long) for n in range(1, 20)]
+
+
+@pytest.mark.parametrize("seed", [FENCE_SEED, *MORE_FENCE_SEEDS])
+def test_a_command_that_the_fence_of_a_move_undoes_has_no_effect(monkeypatch, seed):
+    dice, errors = random.Random(seed), []
+
+    def wanted(_limit, store, _configuration, _now_ms):
+        if store.cluster_version < LIVE_MOVES:
+            return None
+        number = store._keyspace.system.move.number
+        fenced = dice.choice([0, 0, 0, 1, 0xFFFE, 0xFFFF])
+        return (int(Opcode.SET_MOVE), number, 1, fenced, b"", b"", b"")
+
+    def counted(*arguments):
+        errors.append(refusal(*arguments))
+        return errors[-1]
+
+    refusal = growth.refusal
+    monkeypatch.setattr(growth, "refusal", counted)
+    monkeypatch.setattr(DatasetLimit, "_wanted", wanted)
+    monkeypatch.setattr(DatasetLimit, "gap_ms", 200)
+    run_seed(seed, duration_ms=15_000)
+    assert any(errors) or seed != FENCE_SEED

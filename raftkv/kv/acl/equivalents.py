@@ -17,6 +17,9 @@ EQUIVALENTS: Final = {
     "raft|config": ("config|set",),
     "raft|cache": ("config|set",),
     "raft|dblimit": ("config|set",),
+    "raft|moveset": ("config|set",),
+    "raft|mover": ("config|set",),
+    "raft|movestate": ("config|get",),
     "raft|caches": ("config|get",),
     "raft|settings": ("config|get",),
     "raft|snapshot": ("save", "bgsave"),
@@ -27,6 +30,12 @@ EQUIVALENTS: Final = {
     "raft|transfer": ("failover", "cluster|failover"),
     "raft|member": ("replicaof", "slaveof", "cluster|meet", "cluster|forget"),
 }
+_COMPANIONS: Final = {
+    # Libraries send it to detect search. It is in @admin, although HELLO returns the same list.
+    "module|list": "ft.search",
+    # Every gateway's user has the latter.
+    "raft|moveroute": "raft|status",
+}
 
 
 def with_implied_denials(user: User) -> User:
@@ -35,23 +44,19 @@ def with_implied_denials(user: User) -> User:
 
 
 def with_implied_grants(user: User) -> User:
-    """Allow MODULE LIST wherever FT.SEARCH is allowed, unless it is denied by name.
-
-    Libraries send it to detect search. It is in @admin, although HELLO returns the same list.
-    """
-    return user._replace(selectors=tuple(map(_with_module_list, user.selectors)))
+    """Allow each command of `_COMPANIONS` beside the other, unless it is denied by name."""
+    return user._replace(selectors=tuple(map(_with_companions, user.selectors)))
 
 
-def _with_module_list(selector: Selector) -> Selector:
+def _with_companions(selector: Selector) -> Selector:
     rules = [rule.decode("utf-8", "replace") for rule in selector.commands]
     names, _ = selector.allowed()
-    if (
-        "module|list" in names
-        or "ft.search" not in names
-        or _is_denied_by_name("module|list", rules)
-    ):
-        return selector
-    return selector._replace(commands=(*selector.commands, b"+module|list"))
+    grants = [
+        f"+{name}".encode()
+        for name, other in _COMPANIONS.items()
+        if other in names and name not in names and not _is_denied_by_name(name, rules)
+    ]
+    return selector._replace(commands=(*selector.commands, *grants)) if grants else selector
 
 
 def _extended(selector: Selector) -> Selector:

@@ -12,6 +12,8 @@ Consumers must add a little in order to free more, so they alone may exceed it b
 The limit of a database works like the ceiling, on the bytes that were added to that database. Its
 allowance also serves the commands that `maxmemory` lets pass, so that a key can still get its TTL.
 
+The fence of a live move (`fence`) undoes commands in the same places.
+
 These rules are part of the log format. Design: docs/adr/0085-memory-capacity.md.
 """
 
@@ -22,6 +24,7 @@ from typing import Final
 
 from raftkv.errors import CommandError
 from raftkv.kv.algorithms import persistent_list
+from raftkv.kv.apply import fence
 from raftkv.kv.catalog.opcodes import (
     DATABASE_FULL,
     GROWING_OPCODES,
@@ -76,14 +79,17 @@ def execute_within_limits(keyspace: Keyspace, handler: Handler, command: Command
     """Return a command's result or its error; a command that exceeds a limit is undone."""
     dataset = keyspace.dataset
     revision, used = keyspace.revision, dataset.used
-    is_limited = dataset.database_limits and command[0] not in _NEVER_REFUSED
+    is_fenced = keyspace.system.move.fenced != 0
+    is_limited = (is_fenced or dataset.database_limits) and command[0] not in _NEVER_REFUSED
     sizes = keyspace.database_sizes() if is_limited else None
     try:
-        if used > dataset.bound:
+        if used > dataset.bound or is_fenced:
             check_room(keyspace, command)
         is_tried = GUARD.is_active
         result = GUARD.run(handler, keyspace, command) if is_tried else handler(keyspace, command)
-        if dataset.used > dataset.ceiling or (sizes is not None and is_above_a_ceiling(keyspace)):
+        if dataset.used > dataset.ceiling or (
+            sizes is not None and (is_fenced or is_above_a_ceiling(keyspace))
+        ):
             check_growth(keyspace, command, used, sizes)
         if keyspace.batch.usage.written > WRITTEN_BYTES_FREE:
             charge_result(keyspace, command, result)
@@ -96,8 +102,9 @@ def execute_within_limits(keyspace: Keyspace, handler: Handler, command: Command
 
 
 def limited_sizes(keyspace: Keyspace) -> list[int] | None:
-    """Return the `sizes_before` of a command that starts now; None if no database has a limit."""
-    return keyspace.database_sizes() if keyspace.dataset.database_limits else None
+    """Return the `sizes_before` of a command that starts now; None without limits and fences."""
+    is_limited = keyspace.dataset.database_limits or keyspace.system.move.fenced
+    return keyspace.database_sizes() if is_limited else None
 
 
 def is_above_a_ceiling(keyspace: Keyspace) -> bool:
@@ -127,6 +134,8 @@ def check_room(keyspace: Keyspace, command: Command) -> None:
     """Raise `CommandError` if a command must be refused before it starts."""
     if lacks_room(keyspace, (command,)):
         raise CommandError(OUT_OF_MEMORY)
+    if error := fence.library_refusal(keyspace, (command,)):
+        raise CommandError(error)
 
 
 def charge_result(keyspace: Keyspace, command: Command, result: object) -> None:
@@ -160,6 +169,8 @@ def refusal(
         return OUT_OF_MEMORY
     if sizes_before is None:
         return ""
+    if keyspace.system.move.fenced and (error := fence.refusal(keyspace, commands, sizes_before)):
+        return error
     sizes = keyspace.database_sizes()
     for database, limit in keyspace.dataset.database_limits.items():
         size = sizes[database]

@@ -29,6 +29,7 @@ from raftkv.kv.commands import (
     leases,
     lists,
     messages,
+    move,
     mvcc_reads,
     ranges,
     scan,
@@ -76,7 +77,7 @@ _DATA: Final = (
 )  # fmt: skip
 _OTHERS: Final = (
     exec_reads, mvcc_reads, ranges, leases, settings, backup_times, caches, database_limits,
-    messages, reads, writes, wall_offset,
+    messages, move, reads, writes, wall_offset,
 )  # fmt: skip
 
 # Request parsers by uppercase command name.

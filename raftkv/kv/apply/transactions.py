@@ -21,6 +21,7 @@ import msgspec
 
 from raftkv.errors import CommandError, ProtocolError
 from raftkv.kv.apply.event_recording import RECORDING
+from raftkv.kv.apply.fence import is_from_mover
 from raftkv.kv.apply.growth import charge_result, lacks_room, limited_sizes, refusal
 from raftkv.kv.apply.registry import HANDLERS
 from raftkv.kv.catalog.opcodes import (
@@ -82,6 +83,7 @@ _NEVER_INSIDE: Final = frozenset(
         *(Opcode.SET_LEVEL, Opcode.CONFIGURE, Opcode.SCAN, *SLICED_OPCODES, *SESSION_OPCODES),
         *(Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY, *CACHE_OPCODES, *INDEX_OPCODES),
         *(Opcode.SET_WALL_OFFSET, Opcode.POP_TRACED, Opcode.POP_RETURN, Opcode.LIMIT_DATABASE),
+        *(Opcode.MOVE_STATE, Opcode.SET_MOVE),
     )
 )
 
@@ -278,9 +280,10 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     """Execute the commands of a client's transaction and return their results.
 
     Raises:
-        CommandError: They need too much memory; nothing has changed.
+        CommandError: They need too much memory, or a move keeps them out; nothing has changed.
     """
     GUARD.may_stop = False
+    passes_fence = is_from_mover(keyspace, commands)
     _check_room(keyspace, commands)
     results: list[object] = []
     revision, scripts, users = keyspace.revision, keyspace.system.scripts, keyspace.system.users
@@ -292,6 +295,7 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
     used, sizes = dataset.used, limited_sizes(keyspace)
     bytes_max = _dataset_limit(keyspace, commands) if dataset.limit else UNLIMITED
     try:
+        keyspace.batch.passes_fence = passes_fence
         _run(keyspace, commands, results, bytes_max)
         if (sizes is not None or dataset.used > dataset.ceiling) and not _had_dry_run(commands):
             if why := refusal(keyspace, [*commands, *keyspace.batch.script_effects], used, sizes):
@@ -304,6 +308,8 @@ def _run_within_limits(keyspace: Keyspace, commands: list[Command]) -> list[obje
             random_state,
         )
         raise CommandError(ABORTED_PREFIX + error.message) from None
+    finally:
+        keyspace.batch.passes_fence = False
     return results
 
 

@@ -38,6 +38,8 @@ RESULT_LOST: Final = ErrorReply("UNKNOWN the command was executed, but its resul
 OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 # The start of the error at the limit of a database.
 DATABASE_FULL: Final = "OOM command not allowed: database"
+# The start of the error for a database that a live move has fenced.
+FENCED_DATABASE: Final = "READONLY database"
 
 # Failures of the machine or of the log itself. The command is not at fault, so the node stops.
 MACHINE_ERRORS: Final = (MemoryError, OSError, RecursionError, ProtocolError)
@@ -105,7 +107,7 @@ ONCE_OPCODES: Final = (
     - USER_OPCODES
     - _LEADER_OPCODES
     - CACHE_OPCODES
-    - {Opcode.CONFIGURE, Opcode.LIMIT_DATABASE}
+    - {Opcode.CONFIGURE, Opcode.LIMIT_DATABASE, Opcode.SET_MOVE}
 )
 
 # Commands that change the definitions of indexes.

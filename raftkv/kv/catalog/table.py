@@ -127,6 +127,9 @@ class Opcode(enum.IntEnum):
     EXEC_TIME = 115  # this and the next two: only inside EXEC and TXN
     EXEC_KEYS = 116
     EXEC_SCAN = 117
+    MOVE_STATE = 114
+    SET_MOVE = 118
+    MOVER = 119  # as the first command of a transaction, lets it pass the fence of a move
 
     # Hashes: 120 to 149.
     HSET = 120
@@ -1758,6 +1761,18 @@ RAFT|CACHES
 RAFT|DBLIMIT db [size]
     Return or set the memory limit of a database; 0 means no limit
     v9 raft 0.8.0 O(1); admin noscript loading stale; log LIMIT_DATABASE; own audited outside
+RAFT|MOVESTATE
+    Return the state of a live move from or to Redis; used by `raftkv import --follow`
+    v9 raft 0.8.0 O(1); admin noscript loading stale; own read harmless outside
+RAFT|MOVEROUTE
+    Return whether Redis or the cluster serves the applications; used by `raftkv gateway`
+    v9 raft 0.8.0 O(1); noscript loading stale; own read harmless outside
+RAFT|MOVESET number mover fenced route address notes
+    Replace the state of a live move, if it still has this number
+    v9 raft 0.8.0 O(1); admin noscript loading stale; log SET_MOVE; own audited outside
+RAFT|MOVER token
+    As the first command of a transaction, let it write to the databases that a move has fenced
+    v9 raft 0.8.0 O(1); admin noscript loading stale; log MOVER
 RAFT|RESETUSER [username record proof]
     Reset a user's password with proof of the peer secret; used by `raftkv acl reset`
     v3 raft 0.2.0 O(1); no_auth noscript loading stale

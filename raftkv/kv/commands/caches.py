@@ -81,7 +81,7 @@ def evict(keyspace: Keyspace, command: Command) -> object:
         # Attaching a lease does not change the revision.
         if keyspace.leases.bound and keyspace.lease_of(key):
             continue
-        if awaits_expiry(entry, keyspace.log_time_ms):
+        if awaits_expiry(entry, keyspace.log_time_ms) or keyspace.system.move.fences(key):
             continue
         keyspace.remove(key)
         evicted[cache] += 1

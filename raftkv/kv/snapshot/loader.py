@@ -224,6 +224,7 @@ class SnapshotLoader:
             {db: DatabaseLimit(*sizes) for db, *sizes in meta.database_limits}
         )
         keyspace.set_wall_offset(meta.wall_offset_ms, meta.wall_stepped_ms)
+        keyspace.system.move = meta.move or keyspace.system.move
         return KvStore.restored(keyspace, meta)
 
     def _take(self, kind: int, body: memoryview) -> None:
@@ -323,6 +324,8 @@ class SnapshotLoader:
             )
         ):
             raise ProtocolError("corrupt snapshot: a database's limit is invalid or unexpected")
+        if meta.move and meta.level < cluster_version.LIVE_MOVES:
+            raise ProtocolError("corrupt snapshot: the state of a move is unexpected")
         self.meta = meta
 
     def _take_keys(self, body: memoryview) -> None:

@@ -60,6 +60,7 @@ from raftkv.kv.state.history.tombstones import Row
 from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.owners import owner_field
 from raftkv.kv.state.system.generations import FIRST_GENERATIONS
+from raftkv.kv.state.system.move import Move
 from raftkv.kv.state.system.script_cache import ScriptCache, pack_library
 from raftkv.kv.state.system.sessions import OnceSession, SessionsView, pack_result
 from raftkv.kv.state.views import View
@@ -146,6 +147,7 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         wall_offset_ms: Wall time minus log time; from cluster version 9, and absent if 0.
         wall_stepped_ms: Log time at which that offset last changed; absent if it never has.
         database_limits: Each limit as (database, bytes, ceiling); from cluster version 9, if any.
+        move: The state of a live move; from cluster version 9, if there has been one.
     """
 
     format: int = FORMAT_VERSION
@@ -164,10 +166,13 @@ class StateHeader(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     wall_offset_ms: int = 0
     wall_stepped_ms: int = 0
     database_limits: tuple[tuple[int, int, int], ...] = ()
+    move: Move | None = None
 
     def body(self) -> dict[str, Any]:
         """Return the header fields that are written, in order."""
-        optional = ("capacity", "ceiling", "wall_offset_ms", "wall_stepped_ms", "database_limits")
+        optional = (
+            "capacity", "ceiling", "wall_offset_ms", "wall_stepped_ms", "database_limits", "move",
+        )  # fmt: skip
         missing = {name for name in optional if not getattr(self, name)}
         return {name: getattr(self, name) for name in self.__struct_fields__ if name not in missing}
 
@@ -226,6 +231,7 @@ class StateSnapshot:
             database_limits=tuple(
                 (db, *one) for db, one in keyspace.dataset.database_limits.items()
             ),
+            move=keyspace.system.move if keyspace.system.move.number else None,
             history=HistoryMeta(
                 compacted=history.compacted,
                 revisions_kept=history.revisions_kept,

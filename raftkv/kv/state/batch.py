@@ -17,6 +17,7 @@ class BatchState:
         revision_before: The store's revision when the batch began.
         expired: Keys removed by expiry.
         usage: Large values that the batch has written and returned.
+        passes_fence: The running transaction is that of a live move's mover.
         run_script: Takes the keyspace and a script command, and runs it. Set only in a dry run.
         script_effects: In a dry run, the writes of the current command's scripts so far.
     """
@@ -24,6 +25,7 @@ class BatchState:
     __slots__ = (
         "copied_bytes",
         "expired",
+        "passes_fence",
         "random_state",
         "revision_before",
         "run_script",
@@ -37,5 +39,6 @@ class BatchState:
         self.revision_before = 0
         self.expired: list[bytes] = []
         self.usage = EntryUsage()
+        self.passes_fence = False
         self.run_script: Callable[[Any, tuple[Any, ...]], object] | None = None
         self.script_effects: list[tuple[Any, ...]] = []

@@ -30,7 +30,7 @@ class Savepoint:
         self._local = local.at_checkpoint, local.ready
         self._system = system.chunks, system.scripts, system.settings, system.users
         self._backup_times, self._caches = system.backup_times, system.caches
-        self._indexes = system.indexes
+        self._indexes, self._move = system.indexes, system.move
         self._sessions = system.sessions.save()
         self._revision = keyspace.revision
         self._shortened_count = keyspace.undo.shortened_count
@@ -74,6 +74,7 @@ class Savepoint:
         local.at_checkpoint, local.ready = self._local
         system.chunks, system.scripts, system.settings, system.users = self._system
         system.backup_times, system.indexes = self._backup_times, self._indexes
+        system.move = self._move
         keyspace.set_caches(self._caches)
         system.sessions.restore(self._sessions)
 

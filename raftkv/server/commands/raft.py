@@ -53,6 +53,12 @@ CACHES
     Return the cache rules, with the size, hits and evictions of each.
 DBLIMIT <db> [<size>]
     Return or set the memory limit of a database. The size 0 removes it.
+MOVESTATE | MOVEROUTE
+    Return the state of a live move from or to Redis, or only which side serves the applications.
+MOVESET <number> <mover> <fenced> <route> <address> <notes>
+    Replace the state of the move if it still has <number>. Use raftkv import --follow instead.
+MOVER <token>
+    As the first command of a transaction, let it write to the databases that the move has fenced.
 SETTINGS [<pattern> ...]
     Return the settings that CONFIG SET can change, with the scope and source of each value.
 MEMBER ADD <id> <client address> <peer address> [LEARNER|OBSERVER|WITNESS]

@@ -12,6 +12,7 @@ from raftkv.kv.apply import registry
 from raftkv.kv.apply.fast_path import RUN_PARSERS
 from raftkv.kv.catalog.arguments import Parser
 from raftkv.kv.catalog.opcodes import Command
+from raftkv.kv.commands import move
 from raftkv.kv.commands.backup_times import parse_backup_done
 from raftkv.kv.commands.caches import parse_raft_cache
 from raftkv.kv.commands.database_limits import parse_raft_dblimit
@@ -47,7 +48,8 @@ from raftkv.server.commands import (
 )
 from raftkv.server.commands.bounds import bounded
 
-_LOGGED_RAFT: dict[bytes, Parser] = {
+_STORE_RAFT: dict[bytes, Parser] = {
+    **move.RAFT_PARSERS,
     b"CACHE": parse_raft_cache,
     b"CONFIG": parse_raft_config,
     b"DBLIMIT": parse_raft_dblimit,
@@ -55,8 +57,8 @@ _LOGGED_RAFT: dict[bytes, Parser] = {
 
 
 def _parse_raft(arguments: list[bytes], limits: Limits) -> Command:
-    """Parse one of the subcommands that go through the log."""
-    return _LOGGED_RAFT[arguments[1].upper()](arguments, limits)
+    """Parse one of the subcommands that the store executes."""
+    return _STORE_RAFT[arguments[1].upper()](arguments, limits)
 
 
 PARSERS: dict[bytes, Parser] = {

@@ -17,7 +17,7 @@ from raftkv.errors import CommandError
 from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.catalog.databases import client_name
 from raftkv.server.clients.memory_budget import check_room
-from raftkv.server.push.invalidations import Invalidation
+from raftkv.server.push.invalidations import KEYS_MAX, Invalidation
 from raftkv.server.push.prefix_tree import PrefixTree
 from raftkv.server.push.tracked_client import TrackedClient
 from raftkv.system.fair_share import Budget, Holding
@@ -25,6 +25,9 @@ from raftkv.system.fair_share import Budget, Holding
 # Limit: the prefixes of one client. Its gateway gets all of them again whenever one is added.
 PREFIXES_MAX: Final = 10_000
 PREFIXES_BYTES_MAX: Final = 1024 * 1024
+# Limit: the names that all clients get together in one turn, if that is more than
+# `KEYS_MAX` for each. A live move has to begin again whenever its names are dropped.
+_NAMES_MAX: Final = 250_000
 # Memory overhead of a prefix.
 _PREFIX_BYTES: Final = 512
 
@@ -82,15 +85,18 @@ class Broadcasts:
         changed, self._changed = self._changed, {}
         for clients, keys in changed.values():
             by_checker: dict[AclChecker | None, Invalidation] = {}
+            keys_max = max(KEYS_MAX, _NAMES_MAX // max(len(self._held), 1))
             for client in clients:
                 acl_checker = client.connection.settings.acl_checker
                 if acl_checker not in by_checker:
-                    by_checker[acl_checker] = _invalidation_of(keys, acl_checker)
+                    by_checker[acl_checker] = _invalidation_of(keys, acl_checker, keys_max)
                 yield client, by_checker[acl_checker]
 
 
-def _invalidation_of(keys: list[bytes], acl_checker: AclChecker | None) -> Invalidation:
-    due = Invalidation()
+def _invalidation_of(
+    keys: list[bytes], acl_checker: AclChecker | None, keys_max: int
+) -> Invalidation:
+    due = Invalidation(keys_max)
     for key in keys:
         if acl_checker is None or acl_checker.may_read(key):
             due.add(client_name(key))

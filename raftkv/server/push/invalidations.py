@@ -23,23 +23,25 @@ class Invalidation:
         keys: The keys in order of change; None for all keys.
     """
 
-    __slots__ = ("keys",)
+    __slots__ = ("_keys_max", "keys")
     long_text = b""
 
-    def __init__(self) -> None:
+    def __init__(self, keys_max: int = KEYS_MAX) -> None:
+        self._keys_max = keys_max
         self.keys: dict[bytes, None] | None = {}
 
     def add(self, key: bytes) -> None:
         if self.keys is not None:
             self.keys[key] = None
-            if len(self.keys) > KEYS_MAX:
+            if len(self.keys) > self._keys_max:
                 self.keys = None
 
     def include(self, other: Invalidation) -> None:
         """Merge another invalidation into this one."""
         if self.keys is not None and other.keys is not None:
             self.keys |= other.keys
-            if len(self.keys) <= KEYS_MAX:
+            self._keys_max = max(self._keys_max, other._keys_max)
+            if len(self.keys) <= self._keys_max:
                 return
         self.keys = None
 

@@ -46,7 +46,7 @@ _UNREPEATABLE: Final = frozenset(
     """
     client|kill client|unblock client|pause client|unpause script|kill function|kill
     acl|setuser acl|deluser acl|save acl|load
-    raft|kill raft|on raft|top raft|snapshot raft|config raft|cache raft|dblimit
+    raft|kill raft|on raft|top raft|snapshot raft|config raft|cache raft|dblimit raft|moveset
     """.split()  # noqa: SIM905
 )
 # Their messages are never logged.

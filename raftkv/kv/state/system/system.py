@@ -10,6 +10,7 @@ from raftkv.kv.state.system.backup_times import BackupTimes
 from raftkv.kv.state.system.caches import Caches
 from raftkv.kv.state.system.generations import FIRST_GENERATIONS
 from raftkv.kv.state.system.indexes import Definitions
+from raftkv.kv.state.system.move import Move
 from raftkv.kv.state.system.script_cache import ScriptCache
 from raftkv.kv.state.system.sessions import Sessions
 from raftkv.kv.state.system.settings import Settings
@@ -33,6 +34,7 @@ class SystemState:
         caches: Cache rules; changed through `Keyspace.set_caches`.
         indexes: Definitions of search indexes; changed by `commands.indexes` and by flushes.
         generations: Those of the databases; changed through `flushing.set_generations`.
+        move: The live move from or to Redis; changed by `commands.move`.
         chunks: Large commands that are still incomplete; changed by `apply.chunked_commands`.
     """
 
@@ -42,6 +44,7 @@ class SystemState:
         "chunks",
         "generations",
         "indexes",
+        "move",
         "scripts",
         "sessions",
         "settings",
@@ -57,4 +60,5 @@ class SystemState:
         self.caches = Caches()
         self.indexes: Definitions = {}
         self.generations = FIRST_GENERATIONS
+        self.move = Move()
         self.chunks: CommandChunks = {}

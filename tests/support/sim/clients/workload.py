@@ -22,6 +22,7 @@ from raftkv.kv.catalog.cluster_version import INTRODUCED_IN
 from raftkv.kv.catalog.databases import DATABASES, database_of, prefix_in
 from raftkv.kv.catalog.opcodes import (
     DATABASE_FULL,
+    FENCED_DATABASE,
     OUT_OF_MEMORY,
     SESSION_OPCODES,
     Command,
@@ -65,6 +66,8 @@ NOT_ASKED = SESSION_OPCODES | {
     *(Opcode.ACL_USERS, Opcode.ACL_DRYRUN),
     *(Opcode.PART, Opcode.SCRIPT_PART, Opcode.WHOLE, Opcode.MARK),
     Opcode.LIMIT_DATABASE,  # tests/sim/test_memory_ceiling.py adds it to whole runs.
+    Opcode.SET_MOVE,  # Likewise.
+    *(Opcode.MOVE_STATE, Opcode.MOVER),  # tests/integration/move runs them in a real move.
     # The stories in `caches` cover these.
     *(Opcode.CACHE_ADD, Opcode.CACHE_REMOVE, Opcode.CACHE_SEED, Opcode.CACHE_FULL, Opcode.EVICT),
     # `search` covers these.
@@ -507,8 +510,8 @@ def _is_refused(result: Any) -> bool:
 
 
 def _is_out_of_memory(result: Any) -> bool:
-    return isinstance(result, ErrorReply) and (
-        OUT_OF_MEMORY in result.message or DATABASE_FULL in result.message
+    return isinstance(result, ErrorReply) and any(
+        one in result.message for one in (OUT_OF_MEMORY, DATABASE_FULL, FENCED_DATABASE)
     )
 
 

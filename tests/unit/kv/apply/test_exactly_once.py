@@ -156,7 +156,7 @@ class TestOnce:
         leaders_own |= {Opcode.SET_LEVEL, Opcode.PART, Opcode.WHOLE, Opcode.MARK, Opcode.FT_DELETE}
         leaders_own |= {Opcode.CONFIGURE, Opcode.BACKUP_DONE, Opcode.EVICT, Opcode.LIMIT_MEMORY}
         leaders_own |= {Opcode.SET_WALL_OFFSET, Opcode.POP_TRACED, Opcode.POP_RETURN}
-        leaders_own |= {Opcode.LIMIT_DATABASE}
+        leaders_own |= {Opcode.LIMIT_DATABASE, Opcode.SET_MOVE}
         leaders_own |= {one for one in Opcode if one.name.startswith("CACHE_")}
         leaders_own.add(Opcode.SCRIPT_PART)
         assert WRITE_OPCODES - leaders_own <= ONCE_OPCODES | SESSION_OPCODES | USER_OPCODES

@@ -74,6 +74,7 @@ KEYSPACE_DERIVED = {
     "views",  # of this process
 }
 SYSTEM_IN_IMAGE = {
+    "move",
     "generations",
     "indexes",
     "caches",
@@ -87,6 +88,7 @@ SYSTEM_IN_IMAGE = {
 BATCH_DERIVED = {
     "copied_bytes",
     "expired",
+    "passes_fence",
     "random_state",
     "revision_before",
     "run_script",

@@ -251,12 +251,13 @@ class TestWhenChangesMayBeMissing:
             forgotten += [int(key) for message in client.replies() if message for key in message[1]]
         assert forgotten == list(range(100 - 9))
 
-    def test_write_of_over_a_thousand_keys_invalidates_all_keys(self) -> None:
+    @pytest.mark.parametrize(("clients", "is_named"), [(1, True), (250, False)])
+    def test_over_a_thousand_keys_are_named_only_to_few_clients(self, clients, is_named) -> None:
         node = Node()
-        client = tracked(node, "BCAST")
+        client, *_ = [tracked(node, "BCAST") for _ in range(clients)]
         words = [word for number in range(1001) for word in (str(number), "x")]
         node.client().ask(encode("MSET", *words))
-        assert told(client) == [None]
+        assert told(client) == [[word.encode() for word in words[::2]] if is_named else None]
 
 
 @pytest.mark.parametrize("line", ["ON PREFIX a", "ON BCAST OPTIN", "ON OPTIN OPTOUT", "x", "ON x"])

@@ -21,7 +21,7 @@ RELAYED = """
     client|pause client|unpause script|kill script|debug function|kill
     acl|setuser acl|deluser acl|save acl|load raft|trace raft|snapshot raft|backup
     raft|config raft|resetuser raft|member raft|transfer raft|top raft|on raft|gateway raft|cache
-    raft|dblimit raft|kill
+    raft|dblimit raft|kill raft|moveset raft|mover
 """
 
 
