@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import cast
+from typing import Final, cast
 
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import close_or_reset
 from raftkv.types.protected_mode import is_from_other_machine
+
+_LAST_REPLIES_S: Final = 0.5
 
 
 class _End(asyncio.Protocol):
@@ -49,16 +51,26 @@ class _End(asyncio.Protocol):
 
 
 class NodeEnd(_End):
-    """The node side of a relayed connection; paired with the client once it is established."""
+    """The node side of a relayed connection; with `joins`, paired with the client at once."""
 
-    def __init__(self, client: ClientEnd) -> None:
+    def __init__(self, client: ClientEnd, *, joins: bool = True) -> None:
         super().__init__()
         self._client = client
+        self._joins = joins
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self._other = self._client.transport
-        self._client.join(self.transport)
+        if self._joins:
+            self.join()
+
+    def join(self) -> None:
+        if not self.transport.is_closing():
+            self._other = self._client.transport
+            self._client.join(self.transport)
+
+    def close_unless_joined(self) -> None:
+        if self._other is None:
+            self.transport.abort()
 
 
 class ClientEnd(_End):
@@ -79,7 +91,7 @@ class ClientEnd(_End):
         self._on_open = on_open
         self._on_close = on_close
         self._held = b""
-        self.is_outside = False
+        self.is_outside = self._is_parting = False
 
     @property
     def is_waiting(self) -> bool:
@@ -98,16 +110,18 @@ class ClientEnd(_End):
         if other is None:
             self._held += data
             self.transport.pause_reading()
-        elif not other.is_closing():
+        elif not (other.is_closing() or self._is_parting):
             other.write(data)
 
     def eof_received(self) -> bool:
         """Forward the client's EOF to the node, and stay open for the outstanding replies."""
         if self._other is None:
             return False  # It has sent nothing: reading pauses after the first bytes.
+        if not self._other.can_write_eof():
+            return False
         if not self._other.is_closing():
             self._other.write_eof()
-        return True
+        return self.transport.can_write_eof()
 
     def connection_lost(self, error: Exception | None) -> None:
         super().connection_lost(error)
@@ -123,6 +137,20 @@ class ClientEnd(_End):
         if held:
             self.transport.resume_reading()
             node.write(held)
+
+    def pass_to(self, protocol: asyncio.Protocol) -> None:
+        """Let another protocol serve the client, which has not been joined to a node."""
+        self.transport.set_protocol(protocol)
+        self.transport.resume_reading()
+        protocol.connection_made(self.transport)
+        if self._held and not self.transport.is_closing():
+            protocol.data_received(self._held)
+
+    def part_from_node(self) -> None:
+        """Forward no more requests, and close after the replies that are on their way."""
+        if not self._is_parting and (node := self._other) is not None:
+            self._is_parting = True
+            asyncio.get_running_loop().call_later(_LAST_REPLIES_S, node.abort)
 
     def refuse(self, error: bytes) -> None:
         """Send an error, which may be empty, and close."""

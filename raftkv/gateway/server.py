@@ -28,6 +28,7 @@ from raftkv.gateway.discovery import Discovery, WatchedNode
 from raftkv.gateway.handover import Handover
 from raftkv.gateway.login_check import login_problem
 from raftkv.gateway.probe import CONNECT_S
+from raftkv.gateway.redis_route import RedisRoute
 from raftkv.gateway.relay import ClientEnd, NodeEnd
 from raftkv.gateway.resume.client import ResumedClient
 from raftkv.gateway.resume.linker import Linker
@@ -36,6 +37,7 @@ from raftkv.gateway.statistics import Counters, Statistics
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
 from raftkv.types.cluster_ids import parse_cluster_id
+from raftkv.types.move_routes import TO_CLUSTER
 from raftkv.types.protected_mode import DENIED
 
 HOLD_S_DEFAULT: Final = 10.0
@@ -73,6 +75,7 @@ class Gateway:
         read_ahead_bytes_max: With `resume`, the requests kept for a client that reads no replies.
         sockets: Listening sockets to use in place of `listen`. Their owner keeps them open.
         owns_sockets: They have no other owner, so their paths are removed in the end.
+        redis: `host:port` and TLS settings of the other side of a live move.
 
     Attributes:
         address: Where the gateway listens; after `start`, with the actual port.
@@ -99,11 +102,14 @@ class Gateway:
         read_ahead_bytes_max: int = READ_AHEAD_BYTES_MAX,
         sockets: Sequence[socket.socket] = (),
         owns_sockets: bool = False,
+        redis: tuple[str, Tls | None] | None = None,
     ) -> None:
         addresses = self._nodes = parse_addresses(nodes)
         own = [*map(address_of, sockets)] or [listen]
         if taken := set(own).intersection(addresses):
             raise ValueError(f"the gateway cannot listen on {min(taken)}, the address of a node")
+        if redis and redis[0] in own:
+            raise ValueError(f"the gateway cannot listen on {redis[0]}, the address of Redis")
         self.address, self._sockets = own[0], sockets
         self.owns_sockets = owns_sockets or not sockets
         self._host_port = _parse_listen(self.address)
@@ -139,6 +145,8 @@ class Gateway:
         self._server: asyncio.Server | SocketListener | None = None
         self._last_refusal = ""
         self._discovery.on_protected = self._close_outsiders
+        self._redis = redis and RedisRoute(*redis, self._discovery, passes_tls=not resume)
+        self._following: asyncio.Task[None] | None = None
 
     @property
     def url(self) -> str:
@@ -155,6 +163,8 @@ class Gateway:
     @property
     def unready_reason(self) -> str:
         """Why a client that connects now would not be served as promised; otherwise empty."""
+        if self._redis and self._redis.route != TO_CLUSTER:
+            return self._redis.problem or self.listener_problem()
         if self.leader is None:
             return self._discovery.problems() or "no leader elected"
         if self._resumer is None:
@@ -232,7 +242,7 @@ class Gateway:
         loop = asyncio.get_running_loop()
 
         def accept() -> asyncio.Protocol:
-            if self._resumer is not None:
+            if self._resumer is not None and not (self._redis and self._redis.route != TO_CLUSTER):
                 return ResumedClient(self._resumer)
             return ClientEnd(self._opened, self._closed)
 
@@ -259,6 +269,9 @@ class Gateway:
         self._discovery.start()
         if self._resumer is not None:
             self._resumer.start()
+        if self._redis:
+            self._redis.on_leaving = self._leave_cluster
+            self._following = asyncio.create_task(self._redis.run())
         await self._take_over(inherited())
 
     async def _take_over(self, handover: Handover) -> None:
@@ -338,6 +351,9 @@ class Gateway:
         for task in self._waiting.values():
             task.cancel()
         await asyncio.gather(*self._waiting.values(), return_exceptions=True)
+        if self._following is not None:
+            self._following.cancel()
+            await asyncio.gather(self._following, return_exceptions=True)
         if self._resumer is not None:
             handover.clients = await self._resumer.close(
                 hands_over=keeps_clients, has_successor=has_successor
@@ -386,10 +402,36 @@ class Gateway:
     def _closed(self, client: ClientEnd) -> None:
         self._clients.discard(client)
         self._discovery.release(client)
+        if self._redis:
+            self._redis.clients.discard(client)
         if client in self._waiting:
             self._waiting[client].cancel()
 
+    def _leave_cluster(self) -> None:
+        """Close the cluster's clients, because a move gives their keys to Redis."""
+        assert self._redis is not None
+        for relayed in self._clients.difference(self._waiting, self._redis.clients):
+            relayed.part_from_node()
+        for client in tuple(self._resumer.clients) if self._resumer else ():
+            client.send_away()
+
     async def _place(self, client: ClientEnd) -> None:
+        if self._redis:
+            try:
+                async with asyncio.timeout(self._hold_s):
+                    if error := await self._redis.place(client):
+                        self._refuse(client, "refused", error)
+            except TimeoutError:
+                why = self._redis.problem or "the gateway cannot connect to Redis"
+                self._refuse(client, "no_leader", f"CLUSTERDOWN {why}")
+        if client.is_waiting and self._resumer is not None:
+            self._counters.accepted -= 1
+            self._clients.discard(client)
+            client.pass_to(ResumedClient(self._resumer))
+        elif client.is_waiting:
+            await self._join_to_node(client)
+
+    async def _join_to_node(self, client: ClientEnd) -> None:
         """Connect a client to a node; try another only if none of its data has been forwarded."""
         loop, failure = asyncio.get_running_loop(), ""
         with contextlib.suppress(TimeoutError):
@@ -427,7 +469,8 @@ class Gateway:
             _log.warning("refusing connections: %s", error)
             self._last_refusal = error
         # A TLS client could not read the error.
-        client.refuse(b"" if self._is_tls else encode_text(f"-{' '.join(error.split())}\r\n"))
+        is_unreadable = self._is_tls and self._resumer is None
+        client.refuse(b"" if is_unreadable else encode_text(f"-{' '.join(error.split())}\r\n"))
 
 
 def _with_port(address: str, port: int) -> str:

@@ -35,6 +35,7 @@ from raftkv.supervision.systemd import Notifier
 from raftkv.transport.fd_limit import clients_possible
 
 if TYPE_CHECKING:
+    from raftkv.client.tls import Tls
     from raftkv.gateway.tls import ListenerTls
 
 # How long inherited clients have the process to themselves.
@@ -86,6 +87,10 @@ class _Formatter(logging.Formatter):
     "--tls-curve", metavar="NAME",
     help="The key exchange with the nodes, such as X25519, in place of OpenSSL's choice.",
 )  # fmt: skip
+@click.option(
+    "--redis", metavar="URL",
+    help="During a live move, relay clients to this Redis whenever it serves them.",
+)  # fmt: skip
 @click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
 @click.option(
     restart.CHECK_OPTION, "state_version", type=int, metavar="VERSION",
@@ -96,7 +101,7 @@ class _Formatter(logging.Formatter):
 def gateway(
     target: Target, listen: str, resume: bool, listen_cert: str | None, listen_key: str | None,
     listen_ca: str | None, read_ahead: int | None, tls_curve: str | None, metrics: str | None,
-    state_version: int | None,
+    redis: str | None, state_version: int | None,
 ) -> None:  # fmt: skip
     """Give Redis clients one address that survives the loss of any node.
 
@@ -135,6 +140,7 @@ def gateway(
             read_ahead_bytes_max=_read_ahead_bytes(read_ahead, resume=resume),
             sockets=sockets,
             owns_sockets=are_own,
+            redis=None if redis is None else _redis_of(redis),
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -151,6 +157,11 @@ def gateway(
             f"The nodes use TLS, but clients would send passwords and data to {listen} in plain "
             "text. Give --listen-cert and --listen-key, listen on loopback or a Unix socket, or "
             "pass the clients' TLS through with --no-resume."
+        )
+    if resume and (redis or "").startswith("rediss:") and not certificate and server.is_exposed:
+        raise click.UsageError(
+            "Redis uses TLS, but clients would send passwords and data in plain text. Give "
+            "--listen-cert and --listen-key, or listen on loopback or a Unix socket."
         )
     if metrics is not None:
         try:
@@ -172,6 +183,13 @@ def gateway(
     )  # fmt: skip
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(service.run(metrics, parcels))
+
+
+def _redis_of(url: str) -> tuple[str, Tls | None]:
+    from raftkv.migrate.redis_source import parse_address
+
+    address = parse_address(url, terminal.echo_warning)
+    return address.place, address.tls()
 
 
 def _check_restart(server: Gateway, state_version: int, metrics: str | None) -> None:

@@ -123,6 +123,7 @@ class ResumedClient(asyncio.Protocol):
         self._pause: Timer | None = None  # until a search is sent again
         self.is_relayed = self._is_relayed_subscriber = self._awaits_node = False
         self._is_unblocking = False  # see `leave`
+        self._is_sent_away = False
         self._inherited_output: list[bytes] | None = None
         self._dismissal: Dismissal | None = None
         self._has_sent_nothing = saved is None
@@ -632,6 +633,12 @@ class ResumedClient(asyncio.Protocol):
         else:
             self._end_input()
 
+    def send_away(self) -> None:
+        """Like `finish`, but unsent requests get no error, so the client sends them elsewhere."""
+        if self._state is SERVING:
+            self._is_sent_away = True
+            self.finish()
+
     def close(self, reason: str = "", error: str = "") -> None:
         """Close after the replies so far. `error` is sent only if no request is in doubt."""
         if self._state is CLOSED:
@@ -668,7 +675,7 @@ class ResumedClient(asyncio.Protocol):
             self._socket.close(self._clock)
             return True
         in_doubt, queue = self._conversation.give_up(), self._conversation.queue
-        if in_doubt is None or not (in_doubt or queue.has_request()):
+        if in_doubt is None or not (in_doubt or (queue.has_request() and not self._is_sent_away)):
             return False
         self._release()
         unknown, refusal = errors_for(in_doubt, why, error)
