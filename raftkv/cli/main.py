@@ -59,6 +59,7 @@ _FOLDED = {
         "info": "commands.cluster.status:info",
         "ping": "commands.cluster.status:ping",
         "export": "commands.migrate.export:export",
+        "switch": "commands.migrate.switch:switch",
         "bench": "commands.cluster.bench:bench",
     },
     "Repair": {

@@ -14,19 +14,21 @@ from raftkv.kv.algorithms.crc64 import crc64
 from raftkv.kv.commands.hash_value import ExpiringHash
 from raftkv.kv.commands.json.value import Document
 from raftkv.kv.commands.streams.value import Stream
-from raftkv.kv.rdb.writer import (
-    write_plain_hash,
-    write_stream,
-    write_string,
-    write_valkey_hash,
-    write_value,
-)
+from raftkv.kv.rdb.writer import write_string
 from raftkv.kv.state.entries import Value
 from raftkv.migrate.exporter import ExportReport
 from raftkv.migrate.indexes import Named, create_command, exported_arguments
 from raftkv.migrate.jsonl import Part, line_of, parts_of_value, replay_commands
 from raftkv.migrate.rdb_indexes import INDEX_FIELD
-from raftkv.migrate.rdb_server import RdbServer, top_level_globals
+from raftkv.migrate.rdb_server import (
+    OF_REDIS,
+    OF_VALKEY,
+    PLAIN,
+    WITH_RELEASED,
+    WITH_STREAMS,
+    RdbServer,
+    top_level_globals,
+)
 from raftkv.migrate.streams import (
     has_ambiguous_item,
     has_pending_after_end,
@@ -35,14 +37,13 @@ from raftkv.migrate.whole_values import WholeKey
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import KeyRing, make_key
 
-_PLAIN, _WITH_STREAMS, _OF_REDIS, _WITH_RELEASED, _OF_VALKEY = 9, 10, 12, 14, 80
 # The servers that load each RDB version that is written.
 _RDB_READERS: Final = {
-    _PLAIN: "Redis 5.0 or later, and Valkey",
-    _WITH_STREAMS: "Redis 7.0 or later, and Valkey",
-    _OF_REDIS: "Redis 7.4 or later only, as hash fields have deadlines (see --rdb-for)",
-    _WITH_RELEASED: "Redis 8.8 or later only, as XNACK has released entries (see --rdb-for)",
-    _OF_VALKEY: "Valkey 9.0 or later only, as hash fields have deadlines",
+    PLAIN: "Redis 5.0 or later, and Valkey",
+    WITH_STREAMS: "Redis 7.0 or later, and Valkey",
+    OF_REDIS: "Redis 7.4 or later only, as hash fields have deadlines (see --rdb-for)",
+    WITH_RELEASED: "Redis 8.8 or later only, as XNACK has released entries (see --rdb-for)",
+    OF_VALKEY: "Valkey 9.0 or later only, as hash fields have deadlines",
 }
 _NEEDS_JSON: Final = "JSON documents need a server with the JSON module"
 # RDB opcodes.
@@ -131,7 +132,7 @@ class RdbWriter:
         self._temporary, self._keys = temporary, temporary_keys()
         self._blocks = RecordWriter(temporary, FileKind.BACKUP, self._keys)
         self._buffer = bytearray()
-        self._version = _PLAIN
+        self._version = PLAIN
         self._only_reader = ""
         self._selected: int | None = None
         self._keys_repeat = keys_repeat
@@ -182,25 +183,19 @@ class RdbWriter:
     def _encoded(self, one: WholeKey) -> tuple[int, bytes]:
         """Return the version that a value needs, and its type code and bytes."""
         value = one.value
-        if type(value) is Stream and value.has_released():
-            if self._server.has_released_entries:
-                return _WITH_RELEASED, write_value(value)
-            self._report.warn("released stream entries go to a consumer with an empty name")
-        if _has_consumers(value):
-            # Keeping it would take version 11, which Redis 7.0 refuses.
-            self._report.warn("the inactive time of each stream consumer becomes its idle time")
-        if type(value) is Stream:
-            return _WITH_STREAMS, write_stream(value, short_backlen=self._server.has_short_backlen)
-        if type(value) is Document:
+        version, encoded = self._server.encoded(value)
+        if type(value) is Stream and version != WITH_RELEASED:
+            if value.has_released():
+                self._report.warn("released stream entries go to a consumer with an empty name")
+            if _has_consumers(value):
+                # Keeping it would take version 11, which Redis 7.0 refuses.
+                self._report.warn("the inactive time of each stream consumer becomes its idle time")
+        elif type(value) is Document:
             self._report.warn(f"{_NEEDS_JSON}; any other refuses the whole file")
-        if type(value) is not ExpiringHash:
-            return _PLAIN, write_value(value)
-        if self._server.has_field_deadlines:
-            if self._server.name == "redis":
-                return _OF_REDIS, write_value(value)
-            return _OF_VALKEY, write_valkey_hash(value)
-        self._report.left_out.add(one.key, "the deadlines of hash fields, which will never expire")
-        return _PLAIN, write_plain_hash(value)
+        elif type(value) is ExpiringHash and version == PLAIN:
+            reason = "the deadlines of hash fields, which will never expire"
+            self._report.left_out.add(one.key, reason)
+        return version, encoded
 
     def _loadable(self, libraries: dict[bytes, bytes]) -> Iterator[tuple[bytes, bytes]]:
         """Yield the libraries that the server accepts, and report the others."""
@@ -218,10 +213,10 @@ class RdbWriter:
         self._report.indexes = len(indexes)
         libraries = dict(self._loadable(libraries))
         self._report.libraries = len(libraries)
-        version = max(self._version, _WITH_STREAMS if libraries else _PLAIN)
+        version = max(self._version, WITH_STREAMS if libraries else PLAIN)
         self._report.rdb_version = version
         self._report.rdb_readers = self._only_reader or _RDB_READERS[version]
-        head = [(b"VALKEY%03d" if version == _OF_VALKEY else b"REDIS%04d") % version]
+        head = [(b"VALKEY%03d" if version == OF_VALKEY else b"REDIS%04d") % version]
         for name, named in indexes.items():
             self._report.warn(
                 "only raftkv reads the search indexes in this file; "

@@ -7,6 +7,13 @@ import re
 import struct
 from typing import Final, NamedTuple
 
+from raftkv.kv.commands.hash_value import ExpiringHash
+from raftkv.kv.commands.streams.value import Stream
+from raftkv.kv.rdb.writer import write_plain_hash, write_stream, write_valkey_hash, write_value
+from raftkv.kv.state.entries import Value
+
+# The RDB versions that are written.
+PLAIN, WITH_STREAMS, OF_REDIS, WITH_RELEASED, OF_VALKEY = 9, 10, 12, 14, 80
 _SERVER: Final = re.compile(r"(redis|valkey)-(\d{1,3})\.(\d{1,3})(\.\d+)?")
 # The first releases that read streams and function libraries as they are written.
 _OLDEST: Final = (7, 0)
@@ -61,6 +68,23 @@ class RdbServer(NamedTuple):
     @property
     def has_short_backlen(self) -> bool:
         return self.release is not None and self.release >= _SHORT_BACKLEN_SINCE[self.name]
+
+    def encoded(self, value: Value) -> tuple[int, bytes]:
+        """Return the RDB version that a value needs here, and its type code and bytes.
+
+        Without their support, field deadlines are dropped and released entries get a consumer.
+        """
+        if type(value) is Stream:
+            if value.has_released() and self.has_released_entries:
+                return WITH_RELEASED, write_value(value)
+            return WITH_STREAMS, write_stream(value, short_backlen=self.has_short_backlen)
+        if type(value) is not ExpiringHash:
+            return PLAIN, write_value(value)
+        if not self.has_field_deadlines:
+            return PLAIN, write_plain_hash(value)
+        if self.name == "redis":
+            return OF_REDIS, write_value(value)
+        return OF_VALKEY, write_valkey_hash(value)
 
 
 def top_level_globals(code: bytes) -> set[bytes]:

@@ -39,14 +39,15 @@ from raftkv.migrate.jsonl import library_command, parts_of, restore_command
 from raftkv.migrate.redis_records import (
     LARGE_DOCUMENTS,
     UNREADABLE,
-    Clients,
     Command,
     ImportSource,
+    LeftOut,
     Record,
 )
 from raftkv.migrate.staging import (
     LOST,
     Counts,
+    Executor,
     KeyWrite,
     Outcome,
     Staging,
@@ -84,97 +85,42 @@ _DOCUMENT_REASONS: Final = {
 _LIBRARY_EXISTS: Final = regex("ERR Library .* already exists")
 
 
-class RedisImporter:
-    """Imports the keys of a Redis server or dump file into the cluster.
+class KeyWriter:
+    """Writes records to the cluster.
 
     Attributes:
         counts: Progress so far.
         kinds: Number of imported keys per type.
         left_out: What was not imported, and why.
-        offset: Offset to resume from.
     """
-
-    unit = "key"
 
     def __init__(
         self,
-        clients: Clients,
-        source: ImportSource,
+        clients: Callable[[int], Executor],
+        left_out: LeftOut,
         *,
         keep_existing: bool = False,
-        into: int | None = None,
-        progress: Callable[[int, int], None] = lambda _offset, _keys: None,
-        offset: int = 0,
         on_key: Callable[[Record, str], None] = lambda _record, _outcome: None,
     ) -> None:
-        """Prepare an import.
-
-        Args:
-            clients: Returns the exactly-once client of a database.
-            source: Positioned at `offset`.
-            keep_existing: Skip keys that already exist.
-            into: Target database for all keys; None to keep each key's database.
-            progress: Called with the resume offset and the number of keys processed.
-            offset: The offset at which `source` starts.
-            on_key: Called for each key with `copied`, `kept`, `expired` or `refused`.
-        """
+        """Prepare to write; `RedisImporter` describes the arguments."""
         self._clients = clients
         # Client of the current target database.
         self._client = clients(0)
-        self._source = source
         self._keep_existing = keep_existing
         self._staging = Staging(keep_existing=keep_existing)
-        self._into = into
-        self._progress = progress
         self._on_key = on_key
-        self._seen = 0
         self._has_rejected = False
         self.counts = Counts()
-        self.left_out = source.left_out
+        self.left_out = left_out
         self.kinds: Counter[str] = Counter()
-        self.offset = offset
 
-    def run(self) -> None:
-        """Import all keys, function libraries and search indexes of the source.
+    def write(self, database: int, records: Sequence[Record]) -> None:
+        """Write keys to a database, retrying if the outcome is unknown.
 
         Raises:
-            RaftKvError: The source failed, or the cluster returned an error that is not specific to
-                one key.
+            RaftKvError: The cluster returned an error that is not specific to one key.
         """
-        for resume_offset, records in self._source.groups():
-            for database, some in groupby(records, attrgetter("database")):
-                self._client = self._clients(database if self._into is None else self._into)
-                self._send(list(some))
-            if not self._has_rejected:
-                self.offset = resume_offset
-            self._seen += len(records)
-            self._progress(resume_offset, self._seen)
-        if self.left_out.one_database:
-            self.left_out.functions = len(self._source.libraries)
-        else:
-            self._send_libraries()
-        for name, schema in (self._source.indexes or {}).items():
-            if self._into:
-                self.left_out.notes.append(about(name, OTHER_DATABASE))
-            else:
-                self.counts.indexes += import_index(
-                    self._clients(0), name, schema, self.left_out, keeps=self._keep_existing
-                )
-
-    def _send_libraries(self) -> None:
-        """Load the function libraries; each replaces only the one with the same name."""
-        replace = not self._keep_existing
-        commands = [library_command(code, replace=replace) for code in self._source.libraries]
-        replies = repeated(partial(self._execute, commands))
-        for code, reply in zip(self._source.libraries, replies, strict=True):
-            if not isinstance(reply, RaftKvError):
-                self.counts.libraries += 1
-            elif not (self._keep_existing and _LIBRARY_EXISTS.fullmatch(str(reply))):
-                first_line = printable(code.partition(b"\n")[0])
-                self.left_out.refused.append(f"the library of functions {first_line}: {reply}")
-
-    def _send(self, records: Sequence[Record]) -> None:
-        """Write keys, retrying if the outcome is unknown."""
+        self._client = self._clients(database)
         small: list[Record] = []
         large: list[Record] = []
         for record in records:
@@ -268,9 +214,86 @@ class RedisImporter:
         reason = next((why for begin, why in reasons.items() if text.startswith(begin)), None)
         if reason is None:
             raise RaftKvError(f"cannot import key {record.key!r:.200}: {reply}")
-        self.left_out.add(record.key, reason)
+        self.left_out.skip(record.database, record.key, reason)
         self._has_rejected = True
         return "refused"
+
+
+class RedisImporter(KeyWriter):
+    """Imports the keys of a Redis server or dump file into the cluster.
+
+    Attributes:
+        offset: Offset to resume from.
+    """
+
+    unit = "key"
+
+    def __init__(
+        self,
+        clients: Callable[[int], Executor],
+        source: ImportSource,
+        *,
+        keep_existing: bool = False,
+        into: int | None = None,
+        progress: Callable[[int, int], None] = lambda _offset, _keys: None,
+        offset: int = 0,
+        on_key: Callable[[Record, str], None] = lambda _record, _outcome: None,
+    ) -> None:
+        """Prepare an import.
+
+        Args:
+            clients: Returns the exactly-once client of a database.
+            source: Positioned at `offset`.
+            keep_existing: Skip keys that already exist.
+            into: Target database for all keys; None to keep each key's database.
+            progress: Called with the resume offset and the number of keys processed.
+            offset: The offset at which `source` starts.
+            on_key: Called for each key with `copied`, `kept`, `expired` or `refused`.
+        """
+        super().__init__(clients, source.left_out, keep_existing=keep_existing, on_key=on_key)
+        self._source = source
+        self._into = into
+        self._progress = progress
+        self._seen = 0
+        self.offset = offset
+
+    def run(self) -> None:
+        """Import all keys, function libraries and search indexes of the source.
+
+        Raises:
+            RaftKvError: The source failed, or the cluster returned an error that is not specific to
+                one key.
+        """
+        for resume_offset, records in self._source.groups():
+            for database, some in groupby(records, attrgetter("database")):
+                self.write(database if self._into is None else self._into, list(some))
+            if not self._has_rejected:
+                self.offset = resume_offset
+            self._seen += len(records)
+            self._progress(resume_offset, self._seen)
+        if self.left_out.one_database:
+            self.left_out.functions = len(self._source.libraries)
+        else:
+            self._send_libraries()
+        for name, schema in (self._source.indexes or {}).items():
+            if self._into:
+                self.left_out.notes.append(about(name, OTHER_DATABASE))
+            else:
+                self.counts.indexes += import_index(
+                    self._clients(0), name, schema, self.left_out, keeps=self._keep_existing
+                )
+
+    def _send_libraries(self) -> None:
+        """Load the function libraries; each replaces only the one with the same name."""
+        replace = not self._keep_existing
+        commands = [library_command(code, replace=replace) for code in self._source.libraries]
+        replies = repeated(partial(self._execute, commands))
+        for code, reply in zip(self._source.libraries, replies, strict=True):
+            if not isinstance(reply, RaftKvError):
+                self.counts.libraries += 1
+            elif not (self._keep_existing and _LIBRARY_EXISTS.fullmatch(str(reply))):
+                first_line = printable(code.partition(b"\n")[0])
+                self.left_out.refused.append(f"the library of functions {first_line}: {reply}")
 
 
 def _needs_parts(record: Record, reply: CommandError) -> bool:

@@ -41,6 +41,8 @@ from raftkv.migrate.streams import flat_commands
 
 # Yields the commands for one round trip, and is sent their replies and errors.
 type Steps[T] = Generator[list[Command], list[Any], T]
+# A client, or a function that does what `execute` does with one.
+type Executor = Client[bytes] | Callable[[Sequence[Command]], list[Any]]
 type Outcome = Literal["staged", "copied", "kept", "expired", "empty", "lost"] | RaftKvError
 
 # The reason to report for the outcome `lost`.
@@ -133,7 +135,7 @@ class Staging:
         self.keep_existing = keep_existing
         self.has_transactions = self.has_mset = self.has_restore = True
 
-    def write(self, client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
+    def write(self, client: Executor, commands: Sequence[Command]) -> list[Any]:
         """Like `execute`, for commands of one key each. Plain SETs share one MSET, if that works.
 
         A command costs the cluster several times as much as a key of an MSET.
@@ -199,7 +201,7 @@ class KeyWrite:
         yield [(b"DEL", self._stage)]
 
     def _add(self, part: Part) -> Steps[Outcome]:
-        groups = list(_groups(fill_commands(self._stage, part)))
+        groups = list(in_steps(fill_commands(self._stage, part)))
         # A transaction goes on after an error, so it may include the rename only if none can occur.
         is_simple = not (part.number or part.more or part.field_deadlines or part.kind == "stream")
         replies = None
@@ -361,7 +363,7 @@ def _whole_command(staging: Staging, part: Part) -> Command | None:
     return None
 
 
-def run_steps[T](client: Client[bytes], writes: Sequence[Steps[T]]) -> list[T]:
+def run_steps[T](client: Executor, writes: Sequence[Steps[T]]) -> list[T]:
     """Run the writes of different keys side by side, with one pipeline for each round trip.
 
     Raises:
@@ -381,12 +383,14 @@ def run_steps[T](client: Client[bytes], writes: Sequence[Steps[T]]) -> list[T]:
     return [results[index] for index in range(len(writes))]
 
 
-def execute(client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
+def execute(client: Executor, commands: Sequence[Command]) -> list[Any]:
     """Execute commands, and return a reply or an error for each.
 
     Raises:
         RequestError: The outcome of a command is unknown, or it was cancelled.
     """
+    if callable(client):
+        return client(commands)
     pipeline = client.pipeline()
     for command in commands:
         pipeline.command(*command)
@@ -397,13 +401,13 @@ def execute(client: Client[bytes], commands: Sequence[Command]) -> list[Any]:
     return replies
 
 
-def sender(client: Client[bytes]) -> Send:
+def sender(client: Executor) -> Send:
     """Return a function that sends an idempotent command until its outcome is known."""
     return lambda command: repeated(lambda: execute(client, [command]))[0]
 
 
 def import_index(
-    client: Client[bytes], name: bytes, named: Named | str, left_out: LeftOut, *, keeps: bool
+    client: Executor, name: bytes, named: Named | str, left_out: LeftOut, *, keeps: bool
 ) -> bool:
     """Create an index or alias, or report why not. With `keeps`, a conflict is no failure."""
     reason = named if isinstance(named, str) else create_index(sender(client), name, named)
@@ -472,7 +476,8 @@ def _latest_deadline(part: Part) -> float:
     return max((max(deadlines.get(name, inf), 1) for name in part.items[::2]), default=0)
 
 
-def _groups(commands: list[Command]) -> Iterator[list[Command]]:
+def in_steps(commands: list[Command]) -> Iterator[list[Command]]:
+    """Group commands so that each group fits into one transaction."""
     group: list[Command] = []
     count = size = 0
     for command in commands:

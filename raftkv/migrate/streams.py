@@ -21,6 +21,10 @@ from raftkv.migrate.redis_records import Command
 
 def stream_of(info: dict[bytes, Any]) -> Stream:
     """Build a stream from the reply to XINFO STREAM FULL."""
+    return build_stream(stored_stream(info))
+
+
+def stored_stream(info: dict[bytes, Any]) -> StoredStream:
     groups = [
         StoredGroup(
             group[b"name"],
@@ -33,7 +37,7 @@ def stream_of(info: dict[bytes, Any]) -> Stream:
     ]
     entries = [(*id_of(id_), tuple(fields)) for id_, fields in info[b"entries"]]
     last, removed = id_of(info[b"last-generated-id"]), id_of(info[b"max-deleted-entry-id"])
-    return build_stream(StoredStream(last, info[b"entries-added"], removed, entries, groups))
+    return StoredStream(last, info[b"entries-added"], removed, entries, groups)
 
 
 def _pending_rows(group: dict[bytes, Any]) -> list[Any]:

@@ -156,7 +156,7 @@ class Move(contextlib.ExitStack):
         words = ["switch", *(["--max-pause", str(limit)] if limit else []), "--json", *self._nodes]
         for refused in range(self._options.tries):
             self.wait_until_ready()
-            expected_s = self._last_line().get("pause_s")
+            expected_s = self._last_line()["pause_s"]
             done = run_raftkv(*words, directory=self._directory)
             said = " ".join(f"{done.stdout} {done.stderr}".split())
             self._script.say(f"switch: exit code {done.returncode}: {said}")
@@ -164,7 +164,7 @@ class Move(contextlib.ExitStack):
                 pause_s = json.loads(done.stdout.splitlines()[-1])["pause_s"]
                 self.switches.append(
                     f"{self._command}: ready within {ready_s:.0f} s, pause {pause_s:.3f} s "
-                    f"(expected {expected_s} s), refused switches: {refused}"
+                    f"(expected {expected_s:.3f} s), refused switches: {refused}"
                 )
                 break
             assert done.returncode == 1, f"switch exited with {done.returncode}: {said}"
@@ -247,6 +247,13 @@ class Load:
                     yield f"{key} has a wrong TTL of {left_ms} ms"
         yield from move_ledger.check_sessions(requests, final)
 
+    def _check_celery(self, wire: Wire) -> Iterator[str]:
+        """Tell a lost task from one that Celery restores only after its visibility timeout."""
+        held = b"".join(ask(wire, 0, [("HVALS", "unacked")])[0]).decode()
+        for job in self._jobs("celery").never_ran:
+            where = "waits" if f"'{job}'" in held else "is not"
+            yield f"{job} never ran and {where} in Celery's `unacked`"
+
     def _checks(self, wire: Wire) -> Iterator[tuple[str, Iterable[str]]]:
         def number(db: int, key: str) -> int:
             return int(ask(wire, db, [("GET", key)])[0] or 0)
@@ -264,8 +271,8 @@ class Load:
         added = [int(fields[1]) for _, fields in stream_entries(wire, self._data.first_live_id)]
         yield "stream", move_ledger.check_appends(ledger("stream"), added)
         yield "consumers", self._check_group(wire)
-        for name in QUEUES:
-            yield name, [f"{job} never ran" for job in self._jobs(name).never_ran]
+        yield "celery", self._check_celery(wire)
+        yield "bullmq", [f"{job} never ran" for job in self._jobs("bullmq").never_ran]
         yield "preloaded keys", self._data.check_keys(wire)
         yield "preloaded stream", self._data.check_stream(wire)
         limit_s = self._script.arguments.max_wait

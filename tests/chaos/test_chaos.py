@@ -17,6 +17,7 @@ from tests.chaos import (
     impatient_workers,
     job_queues,
     kill_storm,
+    live_move,
     locks,
     lost_majority,
     rolling_restart,
@@ -33,7 +34,9 @@ from tests.support.programs import (
     require_application,
     require_commit,
     require_node_package,
+    require_redis_8,
     require_tool,
+    require_valkey,
 )
 
 pytestmark = pytest.mark.slow
@@ -92,6 +95,40 @@ def test_job_queues_lose_no_job(library: str, assert_passes) -> None:
     require = {"sidekiq": require_tool, "rq": require_application, "bullmq": require_node_package}
     require[library](library)
     assert_passes(job_queues, f"--only {library} --seed 4500000")
+
+
+SMALL_MOVE = "--keys 2000 --stream-entries 1000 --duration 1"
+
+
+@pytest.fixture
+def _moving_applications() -> None:
+    require_tool("redis-server")
+    require_application("celery")
+    require_node_package("bullmq")
+
+
+@pytest.mark.usefixtures("_moving_applications")
+def test_applications_move_from_redis_and_back(assert_passes) -> None:
+    assert_passes(live_move, f"{SMALL_MOVE} --back")
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("_moving_applications")
+@pytest.mark.parametrize("server", live_move.SERVERS)
+def test_applications_that_log_in_move_from_each_server(server: str, assert_passes) -> None:
+    if require := {"redis-8.8": require_redis_8, "valkey-9.1": require_valkey}.get(server):
+        require()
+    assert_passes(live_move, f"--server {server} --keys 50000 --duration 5 --users --back")
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("_moving_applications")
+@pytest.mark.parametrize(("bug", "harm"), [("lost", "lost"), ("doubled", "applied twice")])
+def test_the_move_scenario_detects_a_planted_write(
+    bug: str, harm: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert live_move.main(f"--dir {tmp_path} {SMALL_MOVE} --plant {bug}-write".split()) == 1
+    assert f"was {harm}" in capsys.readouterr().out.splitlines()[-1]
 
 
 @pytest.mark.long

@@ -176,6 +176,10 @@ class Connection:
         self._channel = channel
         self._reader = ReplyReader()
 
+    def read_with(self, reader: ReplyReader) -> None:
+        """Parse later replies with another reader; none may be outstanding."""
+        self._reader = reader
+
     def close(self) -> None:
         """Close immediately; the server drops pending requests."""
         self._channel.close()

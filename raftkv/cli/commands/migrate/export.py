@@ -225,12 +225,15 @@ def _rdb_server(text: str) -> RdbServer:
 @click.option("--data-key-file", default="", metavar="KEYS",
               help="Encryption key file, if the data directory is encrypted.")  # fmt: skip
 @ALLOW_UNENCRYPTED
+@click.option("--follow", is_flag=True,
+              help="FILE is the URL of a Redis: move to it, until `raftkv switch`.")  # fmt: skip
+@click.option("--cancel", is_flag=True, help="End a live move without a switch.")
 @offline_if("data_dir", "backup")
 def export(
     file: str, format_: str | None, rdb_for: RdbServer | None, match: str | None, kind: str | None,
     consistency: str | None, force: bool, restart: bool, backup: str | None, at: str | None,
     history: int | None, keys: DataKeys, data_dir: str | None, data_key_file: str,
-    allow_unencrypted: bool, target: Target,
+    allow_unencrypted: bool, follow: bool, cancel: bool, target: Target,
 ) -> None:  # fmt: skip
     """Write all keys, function libraries and search indexes to FILE, or to standard output.
 
@@ -241,6 +244,13 @@ def export(
     With --data-dir, the export contains everything in that node's log, including writes that the
     node did not know to be committed. The directory is not changed.
     """
+    if follow or cancel:
+        from raftkv.cli.commands.migrate.follow import move_out
+
+        move_out(file, target, cancels=cancel)
+        return
+    if file.startswith(("redis://", "rediss://")):
+        raise click.UsageError("To export to a running Redis, add --follow.")
     format_ = format_ or next((one for one in ("resp", "rdb") if file.endswith(f".{one}")), "jsonl")
     if file != STDIO and os.path.exists(file):
         if backup and backup != STDIO and os.path.samefile(file, backup):

@@ -49,11 +49,14 @@ _TOLERANCE_MS = 2000
 @click.option("--check", is_flag=True, callback=lambda _context, _option, value: value or None,
               help="Say whether a running Redis fits; needs no cluster.")  # fmt: skip
 @click.option("--users", is_flag=True, help="Also copy the users of a running Redis.")
+@click.option("--follow", is_flag=True,
+              help="Move a Redis in while it is in use, until `raftkv switch`.")  # fmt: skip
+@click.option("--cancel", is_flag=True, help="End a live move without a switch.")
 @offline_if("check")
 def import_(
     file: str, keep_existing: bool, offset: int, database: int | None, into: int | None,
     is_log: bool, values_only: bool, compare: bool, tolerance_ms: int | None,
-    check: bool | None, users: bool, target: Target,
+    check: bool | None, users: bool, follow: bool, cancel: bool, target: Target,
 ) -> None:  # fmt: skip
     """Load keys from a file, standard input or a running Redis server.
 
@@ -76,6 +79,14 @@ def import_(
     choices = ImportOptions(offset, database, into, keep_existing, is_log, values_only)
     if (check or users) and not is_address(file):
         raise click.UsageError("--check and --users require a running Redis: give its URL.")
+    if users and (compare or into is not None):
+        # After --into, a rule about a database would be about other keys.
+        raise click.UsageError("--users cannot be combined with --compare or --into.")
+    if follow or cancel:
+        from raftkv.cli.commands.migrate.follow import move
+
+        move(file, choices, target, is_inward=True, cancels=cancel, copies_users=users)
+        return
     if check:
         if compare or offset or keep_existing or tolerance_ms is not None:
             raise click.UsageError("--check uses no cluster: omit the options of an import.")
@@ -83,9 +94,6 @@ def import_(
 
         check_source(file, choices, target)
         return
-    if users and (compare or into is not None):
-        # After --into, a rule about a database would be about other keys.
-        raise click.UsageError("--users cannot be combined with --compare or --into.")
     if compare:
         if offset:
             raise click.UsageError("--compare reads the whole source: omit --offset.")

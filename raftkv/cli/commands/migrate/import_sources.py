@@ -34,7 +34,7 @@ from raftkv.migrate.jsonl import read_command
 from raftkv.migrate.rdb_file import RdbFile, begins_with, is_rdb, peek
 from raftkv.migrate.redis_importer import RedisImporter
 from raftkv.migrate.redis_records import Clients, ImportSource
-from raftkv.migrate.redis_source import RedisSource, is_address, parse_address
+from raftkv.migrate.redis_source import RedisAddress, RedisSource, is_address, parse_address
 from raftkv.migrate.users import UserReport, copy_users
 from raftkv.system.text_files import decode, encoding_of
 
@@ -127,21 +127,27 @@ def _manifest_or_stream(name: str, stack: contextlib.ExitStack) -> Path | Binary
     return manifest_at(Path(name)) or stack.enter_context(Path(name).open("rb"))
 
 
-def connect_redis(
-    address: str, choices: ImportOptions, stack: contextlib.ExitStack, *, verb: str
-) -> RedisSource:
-    """Connect to a running Redis."""
-    if choices.is_log:
-        raise click.UsageError("--aof requires a file or a directory.")
+def redis_address(url: str, choices: ImportOptions) -> RedisAddress:
+    """Parse a URL; the result has the database that the URL or --db selects."""
     try:
-        parsed = parse_address(address, echo_warning)
+        parsed = parse_address(url, echo_warning)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     database = parsed.database if choices.database is None else choices.database
     if parsed.database not in (None, database):
         raise click.UsageError(f"--db {database} conflicts with /{parsed.database} in the URL.")
     _check_databases(database, choices.into)
-    source = RedisSource(parsed, offset=choices.offset, database=database)
+    return parsed._replace(database=database)
+
+
+def connect_redis(
+    address: str, choices: ImportOptions, stack: contextlib.ExitStack, *, verb: str
+) -> RedisSource:
+    """Connect to a running Redis."""
+    if choices.is_log:
+        raise click.UsageError("--aof requires a file or a directory.")
+    parsed = redis_address(address, choices)
+    source = RedisSource(parsed, offset=choices.offset, database=parsed.database)
     stack.callback(source.close)
     if source.is_part:
         echo_warning(f"{parsed.place} is one node of a Redis Cluster: {verb} each of its masters")

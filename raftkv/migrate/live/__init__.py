@@ -1,0 +1,1 @@
+"""Moves the data of running applications between Redis and a cluster, in either direction."""

@@ -1,0 +1,383 @@
+"""The steps by which a move begins, switches and is undone, into the cluster and out of it.
+
+Invariant: after each step, at most one side takes writes, and the state in the cluster tells the
+next mover whether to finish the switch or to undo it. See docs/internals/live-move.md.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from raftkv.encoding.text import count_of
+from raftkv.errors import RaftKvError
+from raftkv.migrate.live.cluster import ClusterSource, ClusterTarget
+from raftkv.migrate.live.copier import Copier
+from raftkv.migrate.live.errors import BeginAgainError, SwitchRefusedError
+from raftkv.migrate.live.record import Answer, Record, Request, State
+from raftkv.migrate.live.redis_control import RedisControl
+from raftkv.migrate.live.server import LiveServer
+from raftkv.migrate.live.targets import RedisTarget, Target
+from raftkv.migrate.redis_records import Clients
+from raftkv.migrate.redis_source import RedisAddress
+from raftkv.types.move_routes import HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS
+
+_OLDEST_RELEASE: Final = (7, 0)
+_CLOCKS_APART_S: Final = 0.5
+# Redis' pause lasts this much longer than the switch may, and ends by itself if the mover dies.
+_SPARE_S: Final = 0.5
+# How long a Redis without a fence must have taken no write.
+_QUIET_S: Final = 1.0
+_LIBRARIES: Final = (b"FUNCTION", b"LIST")
+
+
+class Plan(NamedTuple):
+    """What the operator has asked for.
+
+    Attributes:
+        is_inward: Redis is the source.
+        databases: The cluster's number for each of Redis' databases that is moved.
+        login_at: Returns the address of a node with the operator's login.
+    """
+
+    address: RedisAddress
+    is_inward: bool
+    databases: dict[int, int]
+    clients: Clients
+    login_at: Callable[[str], RedisAddress]
+    warn: Callable[[str], None]
+
+
+class Direction(ABC):
+    """One connection to Redis, and one token of the mover.
+
+    Attributes:
+        databases: The target's number for each of the source's databases.
+        overhead_s: What a pause takes besides the last pass.
+        source_route: Sends the gateways' clients to the source.
+    """
+
+    databases: dict[int, int]
+    overhead_s: float
+    source_route: bytes
+
+    def __init__(self, plan: Plan, token: int, stack: contextlib.ExitStack) -> None:
+        self._plan, self._token, self._stack = plan, token, stack
+        self._record = Record(plan.clients(0))
+        self._mask = sum(1 << one for one in plan.databases.values())
+        self._redis = self._open(plan.address)
+        self._control = RedisControl(self._redis, plan.address, plan.warn)
+        self._run_id = self._redis.info("server").get("run_id", "")
+
+    def _open(self, address: RedisAddress) -> LiveServer:
+        server = LiveServer(address, _only(self._plan.databases))
+        self._stack.callback(server.close)
+        return server
+
+    def _update(self, **fields: Any) -> State:
+        return self._record.update_as(self._token, **fields)
+
+    def is_this(self, state: State) -> bool:
+        """Whether the state is that of a move with the same plan."""
+        return self._has_same_sides(state) and state.notes.is_inward == self._plan.is_inward
+
+    def _has_same_sides(self, state: State) -> bool:
+        plan = self._plan
+        return (state.place, state.notes.databases) == (plan.address.place, plan.databases)
+
+    def check_servers(self) -> None:
+        """Raise unless a move between these two is possible."""
+        place, info = self._plan.address.place, self._redis.info()
+        if "raftkv_version" in info or self._redis.is_part:
+            kind = "a node of a Redis Cluster" if self._redis.is_part else "a node of raftkv"
+            raise RaftKvError(f"{place} is {kind}, which cannot be part of a live move")
+        if info.get("role") != "master":
+            raise RaftKvError(f"{place} is a replica; a live move needs the master")
+        if (self._redis.release().release or ()) < _OLDEST_RELEASE:
+            raise RaftKvError(f"a live move needs Redis 7.0 or later, and {place} is older")
+        redis = _clock_ahead_s(lambda: self._redis.require("TIME"))
+        cluster = _clock_ahead_s(lambda: self._plan.clients(0).execute("TIME"))
+        if (apart_s := max(redis[0] - cluster[1], cluster[0] - redis[1])) > _CLOCKS_APART_S:
+            raise RaftKvError(
+                f"the clocks of Redis and the cluster are {apart_s:.1f} s apart, so keys would "
+                "expire at the wrong time; correct the clocks first"
+            )
+
+    def _claim(self, state: State, **fields: Any) -> State:
+        """Become the mover of this state, or fail if another process has changed the move since."""
+        if not state.is_under_way:
+            plan, values = self._plan, self._control.fence_values()
+            fields = {
+                "place": plan.address.place, "databases": plan.databases, "phase": "following",
+                "is_inward": plan.is_inward, "route": self.source_route, "request": None,
+                "fence_before": state.notes.fence_before if self._control.is_fenced() else values,
+            } | fields  # fmt: skip
+        elif state.notes.run_id == self._run_id:
+            self._control.close_connection(state.notes.connection)
+        connection = self._redis.require("CLIENT", "ID")
+
+        def claimed(now: State) -> State:
+            if (now.mover, now.notes.phase) != (state.mover, state.notes.phase):
+                raise BeginAgainError("another process has just changed the move")
+            return now.changed(
+                mover=self._token, run_id=self._run_id, connection=connection, **fields
+            )
+
+        return self._record.update(claimed)
+
+    def undo(self, state: State, refusal: str) -> None:
+        """Let the source serve again, and answer the request that has begun a switch."""
+        if state.route != self.source_route:
+            # From here on, no mover can complete the switch.
+            self._reopen(self._update(phase="following"))
+        if (request := state.notes.request) and request.is_taken:
+            self._update(request=None, answer=Answer(request.id, refusal=refusal))
+
+    def _last_pass(self, copier: Copier, check_time: Callable[[], None]) -> None:
+        copier.catch_up()
+        check_time()
+        if obstacles := copier.obstacles:
+            raise SwitchRefusedError(f"the target lacks {'; '.join(obstacles)}")
+
+    @abstractmethod
+    def take_over(self, state: State) -> State:
+        """Begin the move, or become the mover of the one that is under way."""
+
+    @abstractmethod
+    def sides(self) -> tuple[LiveServer, Target]:
+        """Keep others from writing to the target, and return the source and the target."""
+
+    @abstractmethod
+    def advice(self) -> list[str]:
+        """Return what the operator must do, because Redis does not let the mover."""
+
+    @abstractmethod
+    def prepare(self, request: Request) -> None:
+        """Raise `SwitchRefusedError` if the switch must not begin."""
+
+    @abstractmethod
+    def switch(self, copier: Copier, request: Request, check_time: Callable[[], None]) -> State:
+        """Stop the source's writes, make the last pass, and commit the phase `switched`."""
+
+    @abstractmethod
+    def finish(self, state: State, began_s: float) -> State:
+        """Do what follows the commit. It is safe to repeat this."""
+
+    @abstractmethod
+    def cancel(self, state: State) -> None:
+        """End the move without a switch."""
+
+    @abstractmethod
+    def _reopen(self, state: State) -> None:
+        """Undo the steps that have stopped the source."""
+
+
+class Inward(Direction):
+    """From Redis into the cluster."""
+
+    overhead_s = 0.03
+    source_route = TO_REDIS
+
+    def __init__(self, plan: Plan, token: int, stack: contextlib.ExitStack) -> None:
+        super().__init__(plan, token, stack)
+        self.databases = plan.databases
+        self._target = ClusterTarget(plan.clients, plan.databases, token)
+
+    def take_over(self, state: State) -> State:
+        has_old_copy = (
+            not state.notes.is_inward
+            and state.notes.phase == "switched"
+            and state.notes.databases == self.databases
+        )
+        if has_old_copy or (state.is_under_way and state.notes.phase != "none"):
+            self._check_restart(state)
+            return self._claim(state)
+        if self._control.is_fenced():
+            raise RaftKvError(
+                f"{self._plan.address.place} was fenced by an earlier move, so its data is old; if "
+                "you want that data, send it CONFIG SET min-replicas-to-write 0"
+            )
+        self._check_empty()
+        claimed = self._claim(state, phase="none", fenced=state.fenced | self._mask)
+        try:
+            self._check_empty()  # A client may have written before the fence.
+        except RaftKvError:
+            self._update(mover=0, fenced=claimed.unfenced)
+            raise
+        return self._update(phase="following")
+
+    def _check_empty(self) -> None:
+        has_libraries = _only(self.databases) is None and self._target.run(0, [_LIBRARIES])[0]
+        if counts := self._target.key_counts():
+            raise RaftKvError(
+                f"the cluster has {count_of(sum(counts.values()), 'key')} that a move would "
+                "delete; flush them, or move one database with --db and --into"
+            )
+        if has_libraries:
+            raise RaftKvError("a move would delete the cluster's functions; send FUNCTION FLUSH")
+
+    def _check_restart(self, state: State) -> None:
+        """Keep the cluster's copy if it may be the only one."""
+        theirs = sum(n for one, n in self._redis.key_counts().items() if one in self.databases)
+        ours = sum(self._target.key_counts().values())
+        if state.notes.run_id != self._run_id and 2 * theirs < ours:
+            raise RaftKvError(
+                f"Redis has restarted with {count_of(theirs, 'key')}, and the cluster has "
+                f"{ours:,}. Nothing was deleted. To keep the cluster's copy, which may lack recent "
+                "writes, end the move with --cancel. To follow Redis as it is now, also flush the "
+                "cluster, and begin again."
+            )
+
+    def sides(self) -> tuple[LiveServer, Target]:
+        return self._redis, self._target
+
+    def advice(self) -> list[str]:
+        shared = "The switch stops the writes to all databases of Redis, also to those that stay."
+        return [*self._control.shortcomings(), *[shared] * (_only(self.databases) is not None)]
+
+    def prepare(self, request: Request) -> None:
+        if self._control.can_fence and self._control.can_kill:
+            return
+        if not request.is_unfenced:
+            raise SwitchRefusedError(next(self._control.shortcomings()))
+        count = self._control.change_count()
+        time.sleep(_QUIET_S)
+        if self._control.change_count() != count:
+            raise SwitchRefusedError("Redis still takes writes; stop the applications first")
+
+    def switch(self, copier: Copier, request: Request, check_time: Callable[[], None]) -> State:
+        control = self._control
+        state = self._update(phase="switching", route=HOLD)
+        control.pause(request.pause_s_max + _SPARE_S)
+        count = control.change_count()
+        self._last_pass(copier, check_time)
+        # Redis refuses fenced writes even during a pause, so the fence comes late.
+        control.fence()
+        # The pause may have been denied, or have ended too soon.
+        if control.change_count() != count or copier.has_changes():
+            if not control.can_fence and control.change_count() != count:
+                raise SwitchRefusedError("Redis still takes writes; stop the applications first")
+            self._last_pass(copier, check_time)
+        return self._update(phase="switched", route=TO_CLUSTER, fenced=state.unfenced)
+
+    def finish(self, state: State, began_s: float) -> State:
+        answer = _answer_to(state, began_s)
+        self._control.unpause()
+        self._control.repeat_on_replicas()
+        return self._update(mover=0, request=None, answer=answer)
+
+    def cancel(self, state: State) -> None:
+        self.undo(self._claim(state), "the move was cancelled")
+        self._update(mover=0, phase="cancelled", fenced=state.unfenced)
+
+    def _reopen(self, state: State) -> None:
+        if self._control.is_fenced():
+            self._control.lift_fence(state.notes.fence_before)
+        self._control.unpause()
+        self._update(route=TO_REDIS)
+
+
+class Outward(Direction):
+    """From the cluster to Redis."""
+
+    # The gateways get this long to send their clients away, before the fence would give errors.
+    overhead_s = 5 * ROUTE_POLL_S
+    source_route = TO_CLUSTER
+
+    def __init__(self, plan: Plan, token: int, stack: contextlib.ExitStack) -> None:
+        super().__init__(plan, token, stack)
+        self.databases = {own: one for one, own in plan.databases.items()}
+        self._controls_users = False
+
+    def take_over(self, state: State) -> State:
+        if state.is_under_way:
+            # A Redis that has restarted behind its fence may have lost keys, and took no writes.
+            is_lost = state.notes.run_id != self._run_id and self._control.is_fenced()
+            return self._claim(state, **{"phase": "switching"} if is_lost else {})
+        if state.fenced & self._mask:
+            raise RaftKvError("these databases have moved out of the cluster, so their data is old")
+        keys = sum(n for one, n in self._redis.key_counts().items() if one in self._plan.databases)
+        is_old_copy = self._has_same_sides(state) and self._control.is_fenced()
+        if (keys or (self._redis.libraries and self._redis.database is None)) and not is_old_copy:
+            raise RaftKvError(
+                f"Redis has {count_of(keys, 'key')} or functions that a move would delete, and it "
+                "was not fenced by a move to this cluster; flush it first"
+            )
+        return self._claim(state)
+
+    def sides(self) -> tuple[LiveServer, Target]:
+        control, address = self._control, self._plan.address
+        if (rules := control.key_rules()) is not None:
+            self._controls_users = True
+            state = self._update(key_rules=rules | self._record.read().notes.key_rules)
+            # The config file keeps the fence, so Redis stays closed if it restarts.
+            control.fence(keeps_clients=True)
+            address = control.admit_only_mover(list(rules))
+        else:
+            state = self._record.read()
+        control.lift_fence(state.notes.fence_before, lasts=False)
+        target = RedisTarget(self._open(address), self.databases)
+        client = self._plan.clients(0)
+        leader = self._plan.login_at(client.leader or "")
+        source = ClusterSource(leader, self._plan.clients, _only(self.databases), self._token)
+        self._stack.callback(source.close)
+        return source, target
+
+    def advice(self) -> list[str]:
+        denied = "Redis denies ACL SETUSER, so keep the applications away from it until the switch."
+        return [denied] * (not self._controls_users)
+
+    def prepare(self, request: Request) -> None:
+        if leases := self._plan.clients(0).execute("KV", "LEASE", "LIST"):
+            raise SwitchRefusedError(
+                f"the cluster has {count_of(len(leases), 'lease')}, and Redis would never expire "
+                "their keys; stop the programs that use raftkv's own locks and leases"
+            )
+
+    def switch(self, copier: Copier, request: Request, check_time: Callable[[], None]) -> State:
+        state = self._update(phase="switching", route=HOLD)
+        time.sleep(self.overhead_s)
+        self._update(fenced=state.fenced | self._mask)
+        self._last_pass(copier, check_time)
+        # The fence lets a gateway return an element whose client has left.
+        if copier.has_changes():
+            self._last_pass(copier, check_time)
+        return self._update(phase="switched")
+
+    def finish(self, state: State, began_s: float) -> State:
+        self._control.lift_fence(state.notes.fence_before)
+        self._control.admit_users(state.notes.key_rules)
+        answer = _answer_to(state, began_s)
+        self._update(route=TO_REDIS, key_rules={})
+        self._control.repeat_on_replicas()
+        return self._update(mover=0, request=None, answer=answer)
+
+    def cancel(self, state: State) -> None:
+        self.undo(self._claim(state), "the move was cancelled")
+        self._control.fence(keeps_clients=True)
+        self._control.admit_users(state.notes.key_rules)
+        self._update(mover=0, phase="cancelled", key_rules={})
+
+    def _reopen(self, state: State) -> None:
+        self._update(route=TO_CLUSTER, fenced=state.unfenced)
+
+
+def _answer_to(state: State, began_s: float) -> Answer | None:
+    request = state.notes.request
+    return Answer(request.id, time.monotonic() - began_s) if request else state.notes.answer
+
+
+def _only(databases: dict[int, int]) -> int | None:
+    """Return the first side's database if only one is moved."""
+    return min(databases) if len(databases) == 1 else None
+
+
+def _clock_ahead_s(ask_time: Callable[[], list[bytes]]) -> tuple[float, float]:
+    """Return the least and the most by which a server's clock is ahead of this machine's."""
+    before_s = time.time_ns() / 1e9
+    seconds, microseconds = map(int, ask_time())
+    now_s = seconds + microseconds / 1e6
+    return now_s - time.time_ns() / 1e9, now_s - before_s
