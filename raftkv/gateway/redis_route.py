@@ -20,7 +20,7 @@ from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.probe import CONNECT_S, REPLY_S, Probe
 from raftkv.gateway.relay import ClientEnd, NodeEnd
-from raftkv.types.move_routes import HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS
+from raftkv.types.move_routes import DRAIN_S, HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS
 
 # The longest wait for the route, and the time between two pings, which keep the sentry open.
 _ASK_S: Final = 1.0
@@ -79,6 +79,7 @@ class RedisRoute:
     Attributes:
         route: As the cluster last named it; empty if it is unknown.
         clients: Those that are relayed to Redis.
+        on_draining: Told whether a switch is under way, so that no worker should get a job.
         on_leaving: Called repeatedly while the cluster must serve no client.
     """
 
@@ -90,6 +91,8 @@ class RedisRoute:
         self.route = b""
         self.clients: set[ClientEnd] = set()
         self.on_leaving: Callable[[], None] = lambda: None
+        self.on_draining: Callable[[bool], None] = lambda _is_wanted: None
+        self._is_draining = False
         self._sentry: _Sentry | None = None
         self._probe: Probe | None = None
         self._is_cluster_open = False
@@ -106,9 +109,11 @@ class RedisRoute:
             return "a move is switching; if its command has stopped, repeat that command"
         return self._problem or "the gateway cannot ask the cluster which side of the move serves"
 
+    def _holds_for(self, seconds: float) -> bool:
+        return self.route == HOLD and self._discovery.clock.now_s() > self._since_s + seconds
+
     def _may_relay(self) -> bool:
-        is_stuck = self.route == HOLD and self._discovery.clock.now_s() > self._since_s + _SWITCH_S
-        is_wanted = self.route == TO_REDIS or is_stuck
+        is_wanted = self.route == TO_REDIS or self._holds_for(_SWITCH_S)
         return is_wanted and self._sentry is not None and not self._sentry.is_closed
 
     async def run(self) -> None:
@@ -134,7 +139,10 @@ class RedisRoute:
 
     async def _look(self) -> None:
         await self._ask()
-        if self.route in (HOLD, TO_REDIS):
+        if self._is_draining != (self.route == HOLD and not self._may_relay()):
+            self._is_draining = not self._is_draining
+            self.on_draining(self._is_draining)
+        if self.route == TO_REDIS or self._holds_for(DRAIN_S):
             self.on_leaving()
         if self.route == TO_REDIS and not self._may_relay() and (sentry := await self._post()):
             try:

@@ -1,4 +1,4 @@
-"""Copies bytes between a client and its node, without looking at them.
+"""Copies bytes between a client and its node. Only the switch of a move looks at them.
 
 Invariants: a client is joined to at most one node, so no byte is sent twice. One side is read only
 while the other accepts data, so a connection buffers at most one read in each direction beyond the
@@ -14,9 +14,12 @@ from typing import Final, cast
 
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import close_or_reset
+from raftkv.types.move_routes import POPS
 from raftkv.types.protected_mode import is_from_other_machine
 
 _LAST_REPLIES_S: Final = 0.5
+_POP_BYTES: Final = 4096
+_NOTHING_POPPED: Final = (b"*-1\r\n", b"_\r\n")
 
 
 class _End(asyncio.Protocol):
@@ -63,6 +66,14 @@ class NodeEnd(_End):
         if self._joins:
             self.join()
 
+    def data_received(self, data: bytes) -> None:
+        client = self._client
+        if client.ends_at_pop and data in _NOTHING_POPPED and _is_one_pop(client.last_request):
+            # The mover has ended the wait, which a client without a timeout does not expect.
+            client.part_from_node()
+        else:
+            super().data_received(data)
+
     def join(self) -> None:
         if not self.transport.is_closing():
             self._other = self._client.transport
@@ -82,6 +93,8 @@ class ClientEnd(_End):
 
     Attributes:
         is_outside: The client is on another machine.
+        ends_at_pop: It is closed when it waits for a job; see `move_routes.DRAIN_S`.
+        last_request: The bytes that it has sent last, if they were few.
     """
 
     def __init__(
@@ -90,8 +103,8 @@ class ClientEnd(_End):
         super().__init__()
         self._on_open = on_open
         self._on_close = on_close
-        self._held = b""
-        self.is_outside = self._is_parting = False
+        self._held = self.last_request = b""
+        self.is_outside = self.ends_at_pop = self._is_parting = False
 
     @property
     def is_waiting(self) -> bool:
@@ -107,9 +120,12 @@ class ClientEnd(_End):
 
     def data_received(self, data: bytes) -> None:
         other = self._other
+        self.last_request = data if len(data) < _POP_BYTES else b""
         if other is None:
             self._held += data
             self.transport.pause_reading()
+        elif self.ends_at_pop and _is_one_pop(data):
+            self.part_from_node()
         elif not (other.is_closing() or self._is_parting):
             other.write(data)
 
@@ -163,3 +179,10 @@ class ClientEnd(_End):
         self.transport.abort()
         if self._other is not None:
             self._other.abort()
+
+
+def _is_one_pop(data: bytes) -> bool:
+    lines = data.split(b"\r\n")
+    return (
+        len(lines) > 2 and lines[0] == b"*%d" % (len(lines) // 2 - 1) and lines[2].upper() in POPS
+    )

@@ -271,6 +271,7 @@ class Gateway:
             self._resumer.start()
         if self._redis:
             self._redis.on_leaving = self._leave_cluster
+            self._redis.on_draining = self._drain
             self._following = asyncio.create_task(self._redis.run())
         await self._take_over(inherited())
 
@@ -406,6 +407,12 @@ class Gateway:
             self._redis.clients.discard(client)
         if client in self._waiting:
             self._waiting[client].cancel()
+
+    def _drain(self, is_wanted: bool) -> None:
+        for relayed in self._clients:
+            relayed.ends_at_pop = is_wanted
+        for client in tuple(self._resumer.clients) if self._resumer else ():
+            client.end_at_pop(is_wanted=is_wanted)
 
     def _leave_cluster(self) -> None:
         """Close the cluster's clients, because a move gives their keys to Redis."""

@@ -10,3 +10,8 @@ TO_CLUSTER: Final = b"raftkv"
 HOLD: Final = b"hold"
 # How often a gateway asks for the route.
 ROUTE_POLL_S: Final = 0.05
+# A worker that pops a job then notes it as taken, and drops the job if that write fails. So a
+# switch first ends only the connections that ask for a job, and lets the others go on this long.
+DRAIN_S: Final = 0.2
+# The commands that wait for a job, and leave no trace of it.
+POPS: Final = frozenset((b"BLMPOP", b"BLPOP", b"BRPOP", b"BZMPOP", b"BZPOPMAX", b"BZPOPMIN"))

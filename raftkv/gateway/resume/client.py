@@ -123,7 +123,7 @@ class ResumedClient(asyncio.Protocol):
         self._pause: Timer | None = None  # until a search is sent again
         self.is_relayed = self._is_relayed_subscriber = self._awaits_node = False
         self._is_unblocking = False  # see `leave`
-        self._is_sent_away = False
+        self._is_sent_away = self._ends_at_pop = False
         self._inherited_output: list[bytes] | None = None
         self._dismissal: Dismissal | None = None
         self._has_sent_nothing = saved is None
@@ -332,6 +332,9 @@ class ResumedClient(asyncio.Protocol):
             return
         now_s = self._clock.now_s()
         if batch is None:
+            if self._ends_at_pop and is_returnable(conversation.queue.requests[0]):
+                self.send_away()
+                return
             if conversation.follows_others and self._holds_back_pop():
                 return
             session = self._pool.lend(now_s, self.advance, self.user)
@@ -632,6 +635,12 @@ class ResumedClient(asyncio.Protocol):
             self.close()
         else:
             self._end_input()
+
+    def end_at_pop(self, *, is_wanted: bool) -> None:
+        """Have it sent away when it waits for a job; see `move_routes.DRAIN_S`."""
+        self._ends_at_pop, requests = is_wanted, self._conversation.queue.requests
+        if is_wanted and requests and is_returnable(requests[0]):
+            self.send_away()
 
     def send_away(self) -> None:
         """Like `finish`, but unsent requests get no error, so the client sends them elsewhere."""

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from raftkv.types.move_routes import POPS
+
 # The commands that the table flags as `blocking`.
 BLOCKING: Final = frozenset((
     b"BLMOVE", b"BLMPOP", b"BLPOP", b"BRPOP", b"BRPOPLPUSH", b"BZMPOP", b"BZPOPMAX", b"BZPOPMIN",
     b"XREAD", b"XREADGROUP",
 ))  # fmt: skip
 # Those whose elements the cluster can put back. A move loses nothing.
-RETURNABLE: Final = frozenset((b"BLMPOP", b"BLPOP", b"BRPOP", b"BZMPOP", b"BZPOPMAX", b"BZPOPMIN"))
+RETURNABLE: Final = POPS
 # The commands that the leader serves as reads, and the containers that have mostly such commands.
 READING: Final = frozenset(
     b"""

@@ -23,7 +23,7 @@ from raftkv.migrate.live.server import LiveServer
 from raftkv.migrate.live.targets import RedisTarget, Target
 from raftkv.migrate.redis_records import Clients
 from raftkv.migrate.redis_source import RedisAddress
-from raftkv.types.move_routes import HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS
+from raftkv.types.move_routes import DRAIN_S, HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS
 
 _OLDEST_RELEASE: Final = (7, 0)
 _CLOCKS_APART_S: Final = 0.5
@@ -31,6 +31,8 @@ _CLOCKS_APART_S: Final = 0.5
 _SPARE_S: Final = 0.5
 # How long a Redis without a fence must have taken no write.
 _QUIET_S: Final = 1.0
+# The time in which the gateways learn of a new route.
+_NOTICE_S: Final = 2 * ROUTE_POLL_S
 _LIBRARIES: Final = (b"FUNCTION", b"LIST")
 
 
@@ -136,6 +138,14 @@ class Direction(ABC):
         if (request := state.notes.request) and request.is_taken:
             self._update(request=None, answer=Answer(request.id, refusal=refusal))
 
+    @staticmethod
+    def _drain(copier: Copier, seconds: float) -> None:
+        """Wait while the source still takes writes, and keep the last pass short."""
+        end_s = time.monotonic() + seconds
+        time.sleep(seconds / 2)
+        copier.catch_up()
+        time.sleep(max(end_s - time.monotonic(), 0))
+
     def _last_pass(self, copier: Copier, check_time: Callable[[], None]) -> None:
         copier.catch_up()
         check_time()
@@ -178,7 +188,7 @@ class Direction(ABC):
 class Inward(Direction):
     """From Redis into the cluster."""
 
-    overhead_s = 0.03
+    overhead_s = _NOTICE_S + DRAIN_S
     source_route = TO_REDIS
 
     def __init__(self, plan: Plan, token: int, stack: contextlib.ExitStack) -> None:
@@ -251,6 +261,9 @@ class Inward(Direction):
     def switch(self, copier: Copier, request: Request, check_time: Callable[[], None]) -> State:
         control = self._control
         state = self._update(phase="switching", route=HOLD)
+        time.sleep(_NOTICE_S)
+        control.end_waits_for_jobs()
+        self._drain(copier, DRAIN_S)
         control.pause(request.pause_s_max + _SPARE_S)
         count = control.change_count()
         self._last_pass(copier, check_time)
@@ -283,8 +296,8 @@ class Inward(Direction):
 class Outward(Direction):
     """From the cluster to Redis."""
 
-    # The gateways get this long to send their clients away, before the fence would give errors.
-    overhead_s = 5 * ROUTE_POLL_S
+    # The gateways must have sent their clients away, or the fence would give them errors.
+    overhead_s = _NOTICE_S + DRAIN_S + _NOTICE_S
     source_route = TO_CLUSTER
 
     def __init__(self, plan: Plan, token: int, stack: contextlib.ExitStack) -> None:
@@ -339,7 +352,7 @@ class Outward(Direction):
 
     def switch(self, copier: Copier, request: Request, check_time: Callable[[], None]) -> State:
         state = self._update(phase="switching", route=HOLD)
-        time.sleep(self.overhead_s)
+        self._drain(copier, self.overhead_s)
         self._update(fenced=state.fenced | self._mask)
         self._last_pass(copier, check_time)
         # The fence lets a gateway return an element whose client has left.

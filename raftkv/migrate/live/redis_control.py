@@ -12,6 +12,7 @@ from raftkv.kv.catalog.databases import STAGING_PREFIX
 from raftkv.migrate.live.errors import SwitchRefusedError
 from raftkv.migrate.live.server import LiveServer
 from raftkv.migrate.redis_source import RedisAddress, RedisSource
+from raftkv.types.move_routes import POPS
 
 _SETTINGS: Final = ("min-replicas-to-write", "min-replicas-max-lag")
 # No server has this many replicas, so it refuses every write with NOREPLICAS.
@@ -19,6 +20,8 @@ _FENCE: Final = ("1000000", "10")
 _UNFENCED: Final = ("0", "10")
 _KILLS: Final = [("CLIENT", "KILL", "TYPE", kind) for kind in ("normal", "pubsub")]
 _REWRITE: Final = ("CONFIG", "REWRITE")
+# The id of no client.
+_NOBODY: Final = 1 << 62
 # While Redis is the target, only this user may touch keys.
 MOVER_USER: Final = b"raftkv-move"
 
@@ -61,6 +64,12 @@ class RedisControl:
             return
         if not self.can_pause:
             yield "Redis denies CLIENT PAUSE, so during the switch writes get NOREPLICAS and fail."
+        listing = ("CLIENT", "LIST", "ID", _NOBODY)
+        if not (self._succeeds(listing) and self._succeeds(("CLIENT", "UNBLOCK", _NOBODY))):
+            yield (
+                "Redis denies CLIENT LIST or CLIENT UNBLOCK, so a Celery worker can lose the job "
+                "that it takes just before the pause. Stop such workers for the switch."
+            )
         if not self._succeeds(_REWRITE):
             yield (
                 "Redis cannot rewrite its config file, so it would take writes again after a "
@@ -88,6 +97,14 @@ class RedisControl:
     def close_connection(self, number: int) -> None:
         """Keep an earlier mover, which may only be frozen, from pausing or fencing Redis."""
         self._succeeds(("CLIENT", "KILL", "ID", number))
+
+    def end_waits_for_jobs(self) -> None:
+        """Let every blocking pop time out now. A gateway closes its connection instead."""
+        (listing,) = self._server.execute_all([("CLIENT", "LIST", "TYPE", "normal")])
+        lines = listing.splitlines() if isinstance(listing, bytes) else []
+        clients = (dict(one.partition(b"=")[::2] for one in line.split()) for line in lines)
+        waiting = [one for one in clients if b"b" in one[b"flags"] and one[b"cmd"].upper() in POPS]
+        self._server.execute_all([("CLIENT", "UNBLOCK", one[b"id"]) for one in waiting])
 
     def pause(self, seconds: float) -> None:
         if self.can_pause:

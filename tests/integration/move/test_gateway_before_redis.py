@@ -3,6 +3,8 @@
 import contextlib
 import signal
 import ssl
+import threading
+import time
 
 import pytest
 import redis as redis_py
@@ -50,6 +52,40 @@ def test_a_client_with_its_defaults_only_reconnects(cluster, redis, commands, re
                 assert client.incr("count") == 2 * count + 2
                 with Wire(gateway.address) as wire:
                     assert side_of(wire) == side
+
+
+@pytest.mark.parametrize("has_backlog", [True, False], ids=["busy", "waiting"])
+def test_a_worker_can_note_each_job_that_it_has_popped(cluster, redis, commands, has_backlog):
+    """Celery drops a job if that write, which it sends on another connection, fails."""
+
+    def work(address):
+        with Wire(address) as jobs, Wire(address) as notes, contextlib.suppress(OSError):
+            while True:
+                popped.append(jobs.call("BRPOP", "jobs", 0)[1])
+                time.sleep(0.02)
+                assert notes.call("SADD", "taken", popped[-1]) == 1
+                noted.append(popped[-1])
+
+    def produce(address):
+        with Wire(address) as wire, contextlib.suppress(OSError):
+            for number in range(len(popped), 100_000):
+                wire.call("LPUSH", "jobs", f"{verb}:{number}")
+                time.sleep(0.01 if has_backlog else 0.025)
+
+    with before(cluster, redis.address) as gateway:
+        for verb in ("import", "export"):
+            popped, noted = [], []
+            with commands.following(verb, redis.url) as follower:
+                follower.wait_for("ready")
+                threads = [
+                    threading.Thread(target=f, args=[gateway.address]) for f in (work, produce)
+                ]
+                for thread in threads:
+                    thread.start()
+                commands.switch()
+            for thread in threads:
+                thread.join()
+            assert popped == noted != []
 
 
 def test_no_client_is_served_before_the_move_has_begun(cluster, redis):

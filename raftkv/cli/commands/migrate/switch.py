@@ -10,7 +10,7 @@ from raftkv.errors import IndefiniteError
 
 
 @click.command()
-@click.option("--max-pause", type=click.FloatRange(0, 600, min_open=True), default=2.0,
+@click.option("--max-pause", type=click.FloatRange(0, 600, min_open=True), default=1.5,
               show_default=True, metavar="SECONDS",
               help="Change nothing if writes would have to wait for longer.")  # fmt: skip
 @click.option("--unfenced", is_flag=True,
