@@ -82,6 +82,8 @@ gateway:
   # Also those of the sidecar.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
+  # During a live move, the URL of the Redis to relay to, without a password. Also for the sidecar.
+  redis: ""
 
 networkPolicy:
   enabled: true

@@ -192,6 +192,9 @@ the volume with the login. The caller continues the mounts.
 {{- define "raftkv.gateway" -}}
 env:
   {{- include "raftkv.login" (list (first .) "gateway") | nindent 2 }}
+  {{- with (first .).Values.gateway.redis }}
+  - {name: RAFTKV_REDIS, value: {{ quote . }}}
+  {{- end }}
 startupProbe:
   httpGet: {path: /readyz, port: {{ index . 1 }}}
   periodSeconds: 1

@@ -88,7 +88,7 @@ class _Formatter(logging.Formatter):
     help="The key exchange with the nodes, such as X25519, in place of OpenSSL's choice.",
 )  # fmt: skip
 @click.option(
-    "--redis", metavar="URL",
+    "--redis", envvar="RAFTKV_REDIS", metavar="URL",
     help="During a live move, relay clients to this Redis whenever it serves them.",
 )  # fmt: skip
 @click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
