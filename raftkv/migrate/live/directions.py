@@ -131,11 +131,11 @@ class Direction(ABC):
         return self._record.update(claimed)
 
     def undo(self, state: State, refusal: str) -> None:
-        """Let the source serve again, and answer the request that has begun a switch."""
+        """Let the source serve again, and refuse the request for a switch, if there is one."""
         if state.route != self.source_route:
             # From here on, no mover can complete the switch.
             self._reopen(self._update(phase="following"))
-        if (request := state.notes.request) and request.is_taken:
+        if request := state.notes.request:
             self._update(request=None, answer=Answer(request.id, refusal=refusal))
 
     @staticmethod
@@ -202,6 +202,8 @@ class Inward(Direction):
             and state.notes.phase == "switched"
             and state.notes.databases == self.databases
         )
+        if state.is_under_way and state.notes.phase == "switched":
+            return self._claim(state)
         if has_old_copy or (state.is_under_way and state.notes.phase != "none"):
             self._check_restart(state)
             return self._claim(state)
@@ -333,9 +335,12 @@ class Outward(Direction):
             state = self._record.read()
         control.lift_fence(state.notes.fence_before, lasts=False)
         target = RedisTarget(self._open(address), self.databases)
-        client = self._plan.clients(0)
-        leader = self._plan.login_at(client.leader or "")
-        source = ClusterSource(leader, self._plan.clients, _only(self.databases), self._token)
+        clients = self._plan.clients
+        try:
+            leader = self._plan.login_at(clients(0).leader or "")
+            source = ClusterSource(leader, clients, _only(self.databases), self._token)
+        except RaftKvError as error:
+            raise BeginAgainError(str(error)) from None
         self._stack.callback(source.close)
         return source, target
 

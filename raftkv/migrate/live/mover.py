@@ -21,6 +21,7 @@ from raftkv.migrate.live.directions import Direction, Inward, Outward, Plan
 from raftkv.migrate.live.errors import BeginAgainError, SwitchRefusedError
 from raftkv.migrate.live.record import Answer, Record, Request, State, owned_by
 from raftkv.migrate.live.targets import Target
+from raftkv.types.move_routes import HOLD
 
 _POLL_S: Final = 0.2
 _RETRY_S: Final = 1.0
@@ -96,7 +97,10 @@ class Mover:
         ):  # fmt: skip
             raise RaftKvError(f"there is no such move: {_described(state)}")
         if state.notes.phase == "switched":
-            raise RaftKvError("the switch has been decided; use --follow to finish it")
+            if state.route != HOLD:
+                self._record.update_as(state.mover, mover=0, request=None)
+            advice = "; use --follow to finish it" * (state.route == HOLD)
+            raise RaftKvError(f"the switch has happened, and cannot be cancelled{advice}")
         self._plan = plan._replace(databases=state.notes.databases)
         with contextlib.ExitStack() as stack:
             try:
@@ -133,7 +137,7 @@ class Mover:
         """Finish or undo the switch that an earlier connection or process has left."""
         if state.notes.phase == "switched":
             return direction.finish(state, time.monotonic())
-        direction.undo(state, "the switch was interrupted, and has been undone")
+        direction.undo(state, "the mover was interrupted, and has undone what it had begun")
         return state
 
     def _follow(self, direction: Direction) -> State:
@@ -169,7 +173,7 @@ class Mover:
     def _scan(self, name: Literal["copying", "comparing"], pages: Iterator[int], keys: int) -> None:
         self._report(Progress(name, 0, keys))
         for done in pages:
-            self._report(Progress(name, done, max(keys, done)))
+            self._progress = Progress(name, done, max(keys, done))
             self._refuse_request()
 
     def _report(self, progress: Progress) -> None:
@@ -178,6 +182,7 @@ class Mover:
 
     def _refuse_request(self) -> None:
         """During a scan, tell `raftkv switch` that it has come too early."""
+        self._show(self._progress)  # One large key may take minutes.
         if time.monotonic() > self._polled_s + _POLL_S and (request := self._request()):
             name, done, keys, *_ = self._progress
             refusal = f"the move is not ready: it is {name} the keys, {done:,} of {keys:,}"

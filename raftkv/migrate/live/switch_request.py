@@ -8,7 +8,7 @@ from typing import Final
 
 from raftkv.errors import IndefiniteError, RaftKvError
 from raftkv.migrate.live.record import Answer, Record, Request, State
-from raftkv.types.move_routes import TO_CLUSTER, TO_REDIS
+from raftkv.types.move_routes import HOLD, TO_CLUSTER, TO_REDIS
 
 _POLL_S: Final = 0.05
 # How long the mover may take to notice the request, and then to prepare the switch.
@@ -24,7 +24,7 @@ def request_switch(record: Record, pause_s_max: float, *, is_unfenced: bool) -> 
     """Return the state after the switch.
 
     Raises:
-        RaftKvError: The source still serves.
+        RaftKvError: Nothing has changed.
         IndefiniteError: The mover has stopped in the middle of the switch.
     """
     request = Request(1 + secrets.randbits(52), pause_s_max, is_unfenced)
@@ -32,11 +32,13 @@ def request_switch(record: Record, pause_s_max: float, *, is_unfenced: bool) -> 
     def asked(state: State) -> State:
         if not state.is_under_way or state.notes.request:
             return state
-        return state.changed(request=request)
+        return state.changed(request=request, answer=None)
 
     state = record.update(asked)
-    if not state.is_under_way and state.notes.phase != "switched":
-        raise RaftKvError("no move is under way; begin one with raftkv import URL --follow")
+    if not state.is_under_way:
+        server = state.place if state.route == TO_REDIS else "the cluster"
+        advice = f"{server} takes the writes" if state.route else "see raftkv import --follow"
+        raise RaftKvError(f"no move is under way; {advice}")
     # An earlier call may have been interrupted.
     request = state.notes.request or request
     stage, since_s = None, time.monotonic()
@@ -44,6 +46,8 @@ def request_switch(record: Record, pause_s_max: float, *, is_unfenced: bool) -> 
         if stage != (stage := (state.notes.request.is_taken, state.notes.phase)):
             since_s = time.monotonic()
         if time.monotonic() - since_s > _patience_s(state.notes.request, state):
+            if state.notes.phase == "switched" and state.route != HOLD:
+                break  # Only the replicas of Redis are left.
             _give_up(record, state)
         time.sleep(_POLL_S)
         state = record.read()

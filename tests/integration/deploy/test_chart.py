@@ -68,7 +68,7 @@ COMBINATIONS = {
         "tls": {"enabled": True, "issuerRef": {"name": "ca", "kind": "ClusterIssuer"}},
         "s3": S3 | {"endpoint": "https://s3.example.net", "region": "auto", "privateCA": True},
         "restore": {"from": "s3://backups/raftkv-1/archive", "at": 1798923000123456},
-        "gateway": {"enabled": True},
+        "gateway": {"enabled": True, "redis": "redis://redis.shop.svc:6379"},
         "networkPolicy": {"clients": [{"namespaceSelector": {"matchLabels": {"team": "web"}}}]},
         "metrics": {"serviceMonitor": True, "rules": True, "labels": {"release": "prometheus"}},
         "podAnnotations": {"team": "web"},
@@ -344,6 +344,16 @@ def test_a_client_mounts_only_its_own_password_and_the_ca(pod, user):
     sources = pods_of(rendered("everything"))[pod]["spec"]["volumes"][0]["projected"]["sources"]
     keys = [item["key"] for one in sources for item in one["secret"]["items"]]
     assert keys == [f"{user}-password", "ca.crt"]
+
+
+@pytest.mark.parametrize("pod", ["worker", "raftkv-gateway"])
+def test_both_kinds_of_gateway_are_told_of_the_redis_of_a_move(pod):
+    variables = [
+        one
+        for own in containers_of(pods_of(rendered("everything"))[pod])
+        for one in own.get("env", [])
+    ]
+    assert {"name": "RAFTKV_REDIS", "value": "redis://redis.shop.svc:6379"} in variables
 
 
 def test_secrets_that_are_rendered_without_a_cluster_are_immutable():

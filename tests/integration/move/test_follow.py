@@ -49,6 +49,7 @@ def test_a_move_in_and_back_and_in_again(cluster, commands, tmp_path, server):
 
         assert_equal(redis, cluster)
         assert "NOREPLICAS" in str(redis.call("SET", "late", 1))
+        assert "no move is under way; the cluster takes the writes" in commands.refusal("switch")
         leader.call("DEL", "hash")
         leader.call("ZADD", "ranking", *(w for one in range(999) for w in (one, b"%5000d" % one)))
         leader.call("XADD", "stream", "*", "n", "new")

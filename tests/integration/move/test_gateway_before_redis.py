@@ -11,8 +11,9 @@ import redis as redis_py
 
 from raftkv.client.tls import Tls
 from raftkv.gateway import relay
-from tests.support.cluster.gateways import serving
-from tests.support.cluster.moves import Redis
+from tests.support.cluster.gateways import ClusterGateway, serving
+from tests.support.cluster.moves import Commands, Redis
+from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.tls import client_context, make_certificates
 from tests.support.cluster.wire import Wire, call, encode
 from tests.support.free_ports import free_port
@@ -52,6 +53,26 @@ def test_a_client_with_its_defaults_only_reconnects(cluster, redis, commands, re
                 assert client.incr("count") == 2 * count + 2
                 with Wire(gateway.address) as wire:
                     assert side_of(wire) == side
+
+
+def test_as_deployed_with_tls_users_and_only_a_follower_named(tmp_path):
+    users = "requirepass secret", "user shop on >shop-secret ~shop:* +@all -@dangerous"
+    with ProductionCluster(tmp_path) as cluster, Redis(tmp_path, *users) as redis:
+        cluster.start()
+        commands, url = Commands(cluster, tmp_path), f"redis://:secret@{redis.address}"
+        profile = str(cluster.files / "profile.toml")
+        commands.nodes = "--profile", profile, "--nodes", cluster.followers()[0].client
+        with ClusterGateway(cluster, "--redis", redis.url) as gateway:
+            steps = (("import", "raftkv", "--users"), ("export", "redis"))
+            for count, (verb, side, *options) in enumerate(steps, 1):
+                commands.move(verb, url, *options)
+                gateway.wait_until_ready()
+                with Wire(gateway.address) as wire:
+                    assert "NOAUTH" in str(wire.call("INCR", "shop:count"))
+                    assert wire.call("AUTH", "shop", "shop-secret") == b"OK"
+                    assert wire.call("INCR", "shop:count") == count
+                    assert "NOPERM" in str(wire.call("RAFT", "MOVESTATE")) or side == "redis"
+                    assert (wire.call("AUTH", "secret"), side_of(wire)) == (b"OK", side)
 
 
 @pytest.mark.parametrize("has_backlog", [True, False], ids=["busy", "waiting"])

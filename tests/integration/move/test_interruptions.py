@@ -134,6 +134,18 @@ def test_a_killed_process_and_a_second_mover(cluster, redis, commands):
     assert "takes the writes now" in commands.run("import", redis.url, "--follow").stdout
 
 
+def test_a_request_that_no_mover_has_seen_causes_no_later_switch(cluster, redis, commands):
+    with commands.following("import", redis.url) as first:
+        first.wait_for("ready")
+    with contextlib.ExitStack() as stack:
+        record = Record(plan_of(cluster, redis, stack, is_inward=True).clients(0))
+        record.update(lambda state: state.changed(request=Request(1, 20, False)))
+
+        with commands.following("import", redis.url) as second:
+            second.wait_for("ready")
+            assert "interrupted" in record.read().notes.answer.refusal
+
+
 def test_the_copy_is_kept_if_redis_restarts_empty(cluster, redis, commands):
     redis.call("MSET", *range(200))
     leader = cluster.wait_for_leader()

@@ -20,7 +20,7 @@ def switch(max_pause: float, unfenced: bool, target: Target) -> None:
     """Finish the move that `raftkv import --follow` or `raftkv export --follow` is running.
 
     Writes pause while the last changes are copied. Then the source refuses all writes, and its
-    clients are disconnected. With the exit code 1, the source goes on serving.
+    clients are disconnected. With the exit code 1, nothing was changed.
     """
     from raftkv.cli.commands.migrate.follow import switched_text
     from raftkv.migrate.live.record import Record
