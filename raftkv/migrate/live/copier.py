@@ -6,6 +6,7 @@ Invariant: a key that may differ at the target is a stream, or its name is in th
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -20,6 +21,7 @@ from raftkv.kv.rdb.reader import kind_of
 from raftkv.migrate.compare.values import Timing, compare, decoded, quoted
 from raftkv.migrate.live.definitions import Definitions
 from raftkv.migrate.live.errors import BeginAgainError
+from raftkv.migrate.live.hot_collections import HotCollections
 from raftkv.migrate.live.large_streams import LargeStream, UnequalError
 from raftkv.migrate.live.server import Batch, LiveServer, is_moved, scan
 from raftkv.migrate.live.targets import Target
@@ -41,6 +43,7 @@ class Copier:
         """Begin to track the changes; `databases` has the target's number for the source's."""
         # The seconds that the last pass has spent on each large key, and on all others.
         self._costs: defaultdict[str, float] = defaultdict(float)
+        self._charged_s = 0.0
         self._source = source
         self._target = target
         self._databases = databases
@@ -48,6 +51,7 @@ class Copier:
         self._in_use: set[int] = set()
         # A small stream has the digest of its last copy.
         self._streams: dict[_Key, LargeStream | bytes] = {}
+        self._hot = HotCollections(source, target)
         self._refused: dict[_Key, str] = {}
         self._problems: list[str] = []
         self._swaps = source.calls("swapdb")
@@ -111,10 +115,11 @@ class Copier:
         # A later change must name its key again, so the names are forgotten before they are read.
         named, source.changed = set(filter(is_moved, source.changed)), set()
         self._costs.clear()
+        self._charged_s = time.monotonic()
         try:
             for database in self._note_databases():
                 streams = [name for one, name in self._streams if one == database]
-                self._copy_again(database, [*named.union(streams)], named)
+                self._copy_again(database, named.union(streams), named)
         except BaseException:
             source.changed |= named
             raise
@@ -131,22 +136,35 @@ class Copier:
         self._problems = [f"database {one}: raftkv has databases 0 to 15" for one in beyond]
         return sorted(self._in_use)
 
-    def _copy_again(self, database: int, names: list[bytes], named: set[bytes]) -> None:
-        began_s = time.monotonic()
+    def _copy_again(self, database: int, names: set[bytes], named: set[bytes]) -> None:
+        for name in self._hot.among(database, names):
+            with self._charged_to(_label(database, name)):
+                if self._hot.edit(database, name):
+                    names.remove(name)
+        others = f"the small keys of db {database}"
         for some in batched(names, BATCH_KEYS, strict=False):
             for batch in self._source.read(database, some):
                 is_one = batch.stream_bytes or len(batch.names) == len(batch.records) == 1
-                label = _label(database, batch.names[0]) if is_one else None
                 distrusted = [one for one in batch.records if (database, one.key) in self._refused]
-                try:
-                    self._target.before_write()
+                with self._charged_to(_label(database, batch.names[0]) if is_one else others):
                     self._copy(database, batch, is_named=batch.names[0] in named)
                     self._repair(database, distrusted)
-                finally:
-                    before_s, began_s = began_s, time.monotonic()
-                    self._costs[label or f"the small keys of db {database}"] += began_s - before_s
+                    for one in batch.records:
+                        if (database, one.key) not in self._refused:
+                            self._hot.keep(database, one)
+
+    @contextlib.contextmanager
+    def _charged_to(self, label: str) -> Iterator[None]:
+        """Count the time since the last such block, which includes the reading of these keys."""
+        try:
+            self._target.before_write()
+            yield
+        finally:
+            before_s, self._charged_s = self._charged_s, time.monotonic()
+            self._costs[label] += self._charged_s - before_s
 
     def _copy(self, database: int, batch: Batch, *, is_named: bool = True) -> None:
+        self._hot.forget(database, batch.names)
         if batch.stream_bytes:
             self._copy_stream(database, batch, is_named=is_named)
             return

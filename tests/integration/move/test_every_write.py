@@ -6,6 +6,7 @@ import random
 import pytest
 
 from raftkv.kv.catalog.table import ROWS
+from raftkv.migrate.live import hot_collections
 from raftkv.migrate.live import server as live_server
 from raftkv.migrate.live.cluster import ClusterSource, ClusterTarget
 from raftkv.migrate.live.copier import Copier
@@ -23,6 +24,7 @@ from tests.support.cluster.moves import (
 from tests.support.cluster.wire import Wire
 from tests.support.sweep.cases import cases_of
 from tests.support.sweep.examples import LIBRARY
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -134,6 +136,43 @@ def test_a_stream_that_is_copied_entry_by_entry_follows_every_command(pair, monk
 
     assert {"XADD", "XACK", "XSETID", "XGROUP|DELCONSUMER", "XAUTOCLAIM"} <= executed
     assert refused <= (set() if server == "redis-8.8" else {"XNACK"})
+
+
+def collection_request(choose: random.Random):
+    name, number = f"m{choose.randrange(260)}", choose.choice([1, 0.1, "inf", -1e300, 2**60])
+    key = choose.choice(["list", "hash", "set", "zset"])
+    return choose.choice([
+        ("LPUSH", "list", name), ("RPUSH", "list", name, name), ("LPOP", "list"), ("RPOP", "list"),
+        ("LSET", "list", choose.randrange(-9, 9), name), ("LREM", "list", 1, name),
+        ("HSET", "hash", name, number), ("HSET", "hash", name, ""), ("HDEL", "hash", name),
+        ("SADD", "set", name), ("SREM", "set", name), ("ZADD", "zset", number, name),
+        ("ZREM", "zset", name), ("PEXPIRE", key, 900_000), ("PERSIST", key),
+    ])  # fmt: skip
+
+
+@DIRECTIONS
+def test_only_the_changes_of_a_large_collection_are_written(pair, monkeypatch):
+    monkeypatch.setattr(hot_collections, "_LARGE_BYTES", 0)
+    choose, names = random.Random(1), [f"m{one}" for one in range(200)]
+    pairs = [word for name in names for word in (5, name)]
+    assert not pair.after(
+        ("RPUSH", "list", *names), ("SADD", "set", *names), ("ZADD", "zset", *pairs),
+        ("HSET", "hash", *pairs[::-1]),
+    )  # fmt: skip
+    put, whole = pair.copier._target.put, []
+    pair.copier._target.put = lambda *arguments: whole.append(1) or put(*arguments)
+
+    for _ in range(60):
+        requests = [tuple(map(str, collection_request(choose))) for _ in range(8)]
+        assert pair.after(*requests) == [], requests
+
+    assert len(whole) < 5
+    assert pair.after(("RENAME", "set", "list"), ("DEL", "hash"), ("SET", "zset", 1)) == []
+    pair.source.call("PEXPIRE", "list", 2000)
+    pair.copier.catch_up()
+    pair.source.call("PERSIST", "list")
+    wait_until(lambda: not pair.target.call("EXISTS", "list"))
+    assert pair.after(("SADD", "list", "new")) == []
 
 
 def stream_request(choose: random.Random, last: int):
