@@ -20,13 +20,12 @@ from raftkv.errors import ProtocolError
 from raftkv.gateway.discovery import Discovery
 from raftkv.gateway.probe import CONNECT_S, REPLY_S, Probe
 from raftkv.gateway.relay import ClientEnd, NodeEnd
-from raftkv.types.move_routes import DRAIN_S, HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS
+from raftkv.types.move_routes import DRAIN_S, HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS, routes_in
 
 # The longest wait for the route, and the time between two pings, which keep the sentry open.
 _ASK_S: Final = 1.0
 # After this long, a switch that has not closed the sentry has probably lost its mover.
 _SWITCH_S: Final = 2.5
-_NO_MOVE: Final = "no move has begun; run raftkv import --follow or raftkv export --follow first"
 _OPEN_REDIS: Final = "DENIED Redis requires no password, so the gateway relays only its own machine"
 
 _log = logging.getLogger("raftkv.gateway")
@@ -179,7 +178,7 @@ class RedisRoute:
             self._drop_probe()
             self._problem = f"the gateway cannot ask which side of the move serves: {reply}"
             return False
-        self._take(reply[0], reply[1].decode(errors="replace"))
+        self._take(routes_in(reply).get(self._place, b""))
         return True
 
     def _drop_probe(self) -> None:
@@ -187,20 +186,20 @@ class RedisRoute:
             self._probe.close()
         self._probe = None
 
-    def _take(self, route: bytes, place: str) -> None:
-        if not route:
-            self._problem = _NO_MOVE
-        elif place != self._place:
-            route = TO_CLUSTER
-        if route != self.route:
-            self.route, self._since_s = route, self._discovery.clock.now_s()
-        line = {
-            TO_REDIS: f"relaying clients to the Redis at {place}",
+    def _take(self, route: bytes) -> None:
+        lines = {
+            TO_REDIS: f"relaying clients to the Redis at {self._place}",
             TO_CLUSTER: "clients go to the cluster",
             HOLD: "the move is switching",
-        }.get(route, _NO_MOVE)
-        if route and place != self._place:
-            line = f"ignoring --redis {self._place}: the cluster's last move names {place}"
+        }
+        line = lines.get(route) or (
+            f"no move has begun for {self._place}; run raftkv import --follow or raftkv export "
+            "--follow first, with exactly this host and port"
+        )
+        if not route:
+            self._problem = line
+        if route != self.route:
+            self.route, self._since_s = route, self._discovery.clock.now_s()
         if line != self._logged:
             _log.info("%s", line)
             self._logged = line
@@ -239,6 +238,7 @@ class RedisRoute:
             try:
                 # A switch after this answer closes the new connection too.
                 if await sentry.answers() and self._may_relay():
+                    client.is_moving = True
                     end.join()
                     self.clients.add(client)
             finally:

@@ -12,6 +12,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Final, cast
 
+from raftkv.gateway.parting import part
 from raftkv.transport.keepalive import keep_alive
 from raftkv.transport.output_stall import close_or_reset
 from raftkv.types.move_routes import POPS
@@ -74,6 +75,12 @@ class NodeEnd(_End):
         else:
             super().data_received(data)
 
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._other is not None and self._client.is_moving and not self._client.has_ended:
+            part(self._other)
+        else:
+            super().connection_lost(error)
+
     def join(self) -> None:
         if not self.transport.is_closing():
             self._other = self._client.transport
@@ -94,6 +101,8 @@ class ClientEnd(_End):
     Attributes:
         is_outside: The client is on another machine.
         ends_at_pop: It is closed when it waits for a job; see `move_routes.DRAIN_S`.
+        is_moving: A move may close its connection.
+        has_ended: It has ended its input.
         last_request: The bytes that it has sent last, if they were few.
     """
 
@@ -105,6 +114,7 @@ class ClientEnd(_End):
         self._on_close = on_close
         self._held = self.last_request = b""
         self.is_outside = self.ends_at_pop = self._is_parting = False
+        self.is_moving = self.has_ended = False
 
     @property
     def is_waiting(self) -> bool:
@@ -131,6 +141,7 @@ class ClientEnd(_End):
 
     def eof_received(self) -> bool:
         """Forward the client's EOF to the node, and stay open for the outstanding replies."""
+        self.has_ended = True
         if self._other is None:
             return False  # It has sent nothing: reading pauses after the first bytes.
         if not self._other.can_write_eof():
@@ -165,7 +176,7 @@ class ClientEnd(_End):
     def part_from_node(self) -> None:
         """Forward no more requests, and close after the replies that are on their way."""
         if not self._is_parting and (node := self._other) is not None:
-            self._is_parting = True
+            self._is_parting = self.is_moving = True
             asyncio.get_running_loop().call_later(_LAST_REPLIES_S, node.abort)
 
     def refuse(self, error: bytes) -> None:

@@ -60,6 +60,10 @@ _NOT_IN_INFO: Final = (
 )
 
 
+class UnreachableError(RaftKvError):
+    """No connection to the server can be opened."""
+
+
 class RedisAddress(NamedTuple):
     """Address and credentials of a Redis server.
 
@@ -154,7 +158,7 @@ class RedisSource:
                 address.place, connect_s_max=_CONNECT_S_MAX, tls=address.tls()
             )
         except OSError as error:
-            raise RaftKvError(f"{address.place}: {error.strerror or error}") from None
+            raise UnreachableError(f"{address.place}: {error.strerror or error}") from None
         except ValueError as error:
             raise RaftKvError(str(error)) from None
         try:

@@ -11,9 +11,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from raftkv.encoding.text import printable
+from raftkv.kv.acl.checker import AclChecker
 from raftkv.kv.acl.command_sets import CATEGORIES_OF, CONTAINERS
 from raftkv.kv.acl.selectors import RuleError, Selector, SelectorDraft
 from raftkv.kv.acl.users import User, UserDraft, wrong_rule
+from raftkv.kv.catalog.databases import DATABASES
 
 _PASSWORD_SIGNS: Final = (b"#", b"$")
 _COMMAND_SIGNS: Final = (b"+", b"-")
@@ -125,8 +127,26 @@ def translate(line: bytes, catalog: SourceCatalog) -> Translated:
         kept = [rule for rule in given if rule not in unknown]
         allowed, _ = _user_of(kept).selectors[0].allowed()
         selectors.append(kept + [f"-{name}".encode() for name in catalog.gains(commands, allowed)])
-    rules = _joined(selectors)
+    rules = _joined(_confined(selectors))
     return Translated(_user_of(rules), rules, passwords, was_open, dropped)
+
+
+def _confined(selectors: list[list[bytes]]) -> list[list[bytes]]:
+    """Bind a user to the databases that it may select. Commands such as KV EVAL need no SELECT."""
+    checker = AclChecker(_user_of(_joined(selectors)))
+    reached = {0} | {
+        one for one in range(DATABASES) if checker.refusal((b"SELECT", b"%d" % one)) is None
+    }
+    if len(reached) == DATABASES:
+        return selectors
+    confined = []
+    for rules in selectors:
+        own = _user_of(rules).selectors[0].databases
+        numbers = b",".join(
+            b"%d" % one for one in sorted(reached if own is None else reached & {*own})
+        )
+        confined.append([*rules, b"db=" + numbers if numbers else b"resetdbs"])
+    return confined
 
 
 def _is_known(rule: bytes) -> bool:

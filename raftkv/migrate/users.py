@@ -35,8 +35,8 @@ class UserReport:
     left_out: list[str] = field(default_factory=list)
 
 
-def copy_users(source: RedisSource, client: Client[bytes]) -> UserReport:
-    """Give the cluster the users of the source. It is safe to repeat this.
+def copy_users(source: RedisSource, client: Client[bytes], *, is_trial: bool = False) -> UserReport:
+    """Give the cluster the users of the source, or with `is_trial` only report. It can be repeated.
 
     Raises:
         RaftKvError: A connection failed. What either side refuses is in the report instead.
@@ -59,7 +59,8 @@ def copy_users(source: RedisSource, client: Client[bytes]) -> UserReport:
             rules, problem = _change(theirs, existing.get(name))
         try:
             if rules:
-                repeated(partial(client.execute, "ACL", "SETUSER", name, *rules))
+                if not is_trial:
+                    repeated(partial(client.execute, "ACL", "SETUSER", name, *rules))
                 report.copied.append(shown)
             elif not problem:
                 report.unchanged.append(shown)

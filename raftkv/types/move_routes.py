@@ -15,3 +15,13 @@ ROUTE_POLL_S: Final = 0.05
 DRAIN_S: Final = 0.2
 # The commands that wait for a job, and leave no trace of it.
 POPS: Final = frozenset((b"BLMPOP", b"BLPOP", b"BRPOP", b"BZMPOP", b"BZPOPMAX", b"BZPOPMIN"))
+
+
+def routes_in(text: bytes) -> dict[str, bytes]:
+    """Parse the reply to RAFT MOVEROUTE, which has a line for each Redis that was ever moved."""
+    pairs = (line.partition(b" ") for line in text.splitlines())
+    return {place.decode(errors="replace"): route for place, _, route in pairs}
+
+
+def text_of(routes: dict[str, bytes]) -> bytes:
+    return b"\n".join(b"%s %s" % (place.encode(), route) for place, route in routes.items())

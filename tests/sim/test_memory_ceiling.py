@@ -79,7 +79,7 @@ def test_a_command_that_the_fence_of_a_move_undoes_has_no_effect(monkeypatch, se
             return None
         number = store._keyspace.system.move.number
         fenced = dice.choice([0, 0, 0, 1, 0xFFFE, 0xFFFF])
-        return (int(Opcode.SET_MOVE), number, 1, fenced, b"", b"", b"")
+        return (int(Opcode.SET_MOVE), number, 1, fenced, b"", b"")
 
     def counted(*arguments):
         errors.append(refusal(*arguments))

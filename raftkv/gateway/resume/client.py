@@ -19,6 +19,7 @@ from typing import Final, Protocol, cast
 
 from raftkv.gateway.clock import Timer
 from raftkv.gateway.discovery import WatchedNode
+from raftkv.gateway.parting import part
 from raftkv.gateway.resume import client_restart
 from raftkv.gateway.resume.client_output import ClientOutput
 from raftkv.gateway.resume.client_route import ClientRoute, Refusal, RouteHost
@@ -398,8 +399,8 @@ class ResumedClient(asyncio.Protocol):
             self._output.write(conversation.invalidation())
             self.advance()
         else:
-            for part in conversation.release_before(kind, body):
-                self._output.write(part)
+            for piece in conversation.release_before(kind, body):
+                self._output.write(piece)
             replies = conversation.receive(kind, count, body)
             if conversation.login == self._login:
                 self._output.write(replies)
@@ -664,7 +665,13 @@ class ResumedClient(asyncio.Protocol):
         if error and self._conversation.batch is None and not self.is_relayed:
             self._output.write(encode_error(error))
         self._release()
-        self._socket.close(self._clock)
+        self._close_socket()
+
+    def _close_socket(self) -> None:
+        if self._is_sent_away and self._socket.is_open and not self._socket.has_ended:
+            part(self._socket.transport)
+        else:
+            self._socket.close(self._clock)
 
     def abort(self, why: str = "") -> None:
         """Close without waiting for a client that reads no replies, or at once if it is closing."""
@@ -681,7 +688,7 @@ class ResumedClient(asyncio.Protocol):
         if not is_refused and self._conversation.has_only_harmless_pop():
             # An error would stop most workers. Now they reconnect, and ask again.
             self._release()
-            self._socket.close(self._clock)
+            self._close_socket()
             return True
         in_doubt, queue = self._conversation.give_up(), self._conversation.queue
         if in_doubt is None or not (in_doubt or (queue.has_request() and not self._is_sent_away)):

@@ -1767,7 +1767,7 @@ RAFT|MOVESTATE
 RAFT|MOVEROUTE
     Return whether Redis or the cluster serves the applications; used by `raftkv gateway`
     v9 raft 0.8.0 O(1); noscript loading stale; own read harmless outside
-RAFT|MOVESET number mover fenced route address notes
+RAFT|MOVESET number mover fenced routes notes
     Replace the state of a live move, if it still has this number
     v9 raft 0.8.0 O(1); admin noscript loading stale; log SET_MOVE; own audited outside
 RAFT|MOVER token

@@ -13,21 +13,21 @@ from raftkv.kv.state.keyspace import Keyspace
 from raftkv.kv.state.system.move import ALL_DATABASES, Move
 
 NOT_THE_MOVER: Final = "ERR another process has taken over the move, or the move has ended"
-# Limit: the route, the address and the notes together.
+# Limit: the routes and the notes together.
 MOVE_BYTES_MAX: Final = 256 * 1024
-_TYPES: Final = [int, int, int, bytes, bytes, bytes]
+_TYPES: Final = [int, int, int, bytes, bytes]
 
 
 def move_state(keyspace: Keyspace, command: Command) -> object:
-    """Return the state of the move. Operands: 1 for only its route and address, or else 0."""
+    """Return the state of the move. Operands: 1 for only its routes, or else 0."""
     move = keyspace.system.move
-    return [move.route, move.place] if command[1] else list(move)
+    return move.routes if command[1] else list(move)
 
 
 def set_move(keyspace: Keyspace, command: Command) -> object:
     """Replace the state of the move if it has the given number; return the state afterwards.
 
-    Operands: number, token of the mover, fenced databases as bits, route, address, notes.
+    Operands: number, token of the mover, fenced databases as bits, routes, notes.
     """
     if [type(one) for one in command[1:]] != _TYPES or not 0 <= command[3] <= ALL_DATABASES:
         raise TypeError("the logged state of a move is invalid")
@@ -44,7 +44,7 @@ def check_mover(keyspace: Keyspace, command: Command) -> object:
 
 
 def _parse_moveset(arguments: list[bytes], _limits: Limits) -> Command:
-    """RAFT MOVESET number mover fenced route address notes"""
+    """RAFT MOVESET number mover fenced routes notes"""
     number, mover, fenced = map(integer_argument, arguments[2:5])
     if not 0 <= fenced <= ALL_DATABASES:
         raise CommandError("ERR the fenced databases must be a mask of 16 bits")

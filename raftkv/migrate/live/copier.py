@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -30,6 +30,8 @@ from raftkv.migrate.redis_records import BATCH_KEYS, EXAMPLE_BYTES_MAX, UNREADAB
 # With more changed names than this, a scan copies them before it goes on.
 _WAITING_NAMES: Final = 100_000
 _SHOWN: Final = 5
+# These can put another stream with the same ids in the place of one.
+_REPLACING: Final = ("rename", "renamenx", "restore", "copy", "move")
 # Only for keys that expire during a comparison: deadlines are copied exactly.
 _TOLERANCE_MS: Final = 1000
 
@@ -56,6 +58,8 @@ class Copier:
         self._problems: list[str] = []
         self._swaps = source.calls("swapdb")
         source.track()
+        # The counts of these commands in the last passes: a key's name may come one pass later.
+        self._replacements = deque([source.calls(*_REPLACING)], maxlen=3)
 
     @property
     def obstacles(self) -> list[str]:
@@ -117,6 +121,7 @@ class Copier:
         self._costs.clear()
         self._charged_s = time.monotonic()
         try:
+            self._replacements.append(source.calls(*_REPLACING))
             for database in self._note_databases():
                 streams = [name for one, name in self._streams if one == database]
                 self._copy_again(database, named.union(streams), named)
@@ -196,6 +201,8 @@ class Copier:
         elif key in self._refused and not is_named:
             return
         try:
+            if is_named and self._replacements[0] != self._replacements[-1]:
+                stream.lacks_entries()
             stream.update(batch.stream_bytes, is_named=is_named)
         except UnequalError as error:
             self._refused[key] = f"streams that cannot be copied ({error})"

@@ -10,6 +10,7 @@ import contextlib
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from raftkv.encoding.text import count_of
@@ -17,12 +18,13 @@ from raftkv.errors import RaftKvError
 from raftkv.migrate.live.cluster import ClusterSource, ClusterTarget
 from raftkv.migrate.live.copier import Copier
 from raftkv.migrate.live.errors import BeginAgainError, SwitchRefusedError
-from raftkv.migrate.live.record import Answer, Record, Request, State
+from raftkv.migrate.live.record import Answer, Notes, Record, Request, State
 from raftkv.migrate.live.redis_control import RedisControl
 from raftkv.migrate.live.server import LiveServer
 from raftkv.migrate.live.targets import RedisTarget, Target
 from raftkv.migrate.redis_records import Clients
 from raftkv.migrate.redis_source import RedisAddress
+from raftkv.migrate.users import copy_users
 from raftkv.types.move_routes import DRAIN_S, HOLD, ROUTE_POLL_S, TO_CLUSTER, TO_REDIS
 
 _OLDEST_RELEASE: Final = (7, 0)
@@ -33,6 +35,9 @@ _SPARE_S: Final = 0.5
 _QUIET_S: Final = 1.0
 # The time in which the gateways learn of a new route.
 _NOTICE_S: Final = 2 * ROUTE_POLL_S
+_FORGET: Final = "lift its fence with RAFT MOVESET, as the guide to migration shows"
+# From the pause until the clients of Redis are closed, in which they get their last replies.
+_LAST_REPLIES_S: Final = 0.1
 _LIBRARIES: Final = (b"FUNCTION", b"LIST")
 
 
@@ -42,6 +47,7 @@ class Plan(NamedTuple):
     Attributes:
         is_inward: Redis is the source.
         databases: The cluster's number for each of Redis' databases that is moved.
+        copies_users: The switch also copies Redis' users.
         login_at: Returns the address of a node with the operator's login.
     """
 
@@ -51,6 +57,7 @@ class Plan(NamedTuple):
     clients: Clients
     login_at: Callable[[str], RedisAddress]
     warn: Callable[[str], None]
+    copies_users: bool = False
 
 
 class Direction(ABC):
@@ -84,11 +91,33 @@ class Direction(ABC):
 
     def is_this(self, state: State) -> bool:
         """Whether the state is that of a move with the same plan."""
-        return self._has_same_sides(state) and state.notes.is_inward == self._plan.is_inward
+        plan, notes = self._plan, state.notes
+        wanted = plan.address.place, plan.is_inward, plan.databases
+        return (notes.place, notes.is_inward, state.databases) == wanted
 
-    def _has_same_sides(self, state: State) -> bool:
-        plan = self._plan
-        return (state.place, state.notes.databases) == (plan.address.place, plan.databases)
+    def is_complete(self, state: State) -> bool:
+        """Whether this move has been switched, and Redis is still as the switch has left it."""
+        is_switched = state.notes.phase == "switched" and not state.is_under_way
+        is_inward, is_same = self._plan.is_inward, state.notes.run_id == self._run_id
+        return is_switched and self.is_this(state) and (
+            self._control.is_fenced() if is_inward else is_same
+        )  # fmt: skip
+
+    def keep_alive(self) -> None:
+        """Keep Redis from closing the connection as idle."""
+        self._redis.require("PING")
+
+    def _check_earlier(self, state: State) -> None:
+        """A gateway has one route for all databases, so those of one Redis cannot part."""
+        place = self._plan.address.place
+        earlier = state.notes.moved.get(place, {})
+        if state.routes.get(place) == TO_CLUSTER and earlier != self._plan.databases:
+            if ClusterTarget(self._plan.clients, earlier, self._token).key_counts():
+                raise RaftKvError(
+                    f"the cluster serves the applications of {place} since a move of other "
+                    "databases, and their gateways would go back to old data. Copy further "
+                    "databases without --follow"
+                )
 
     def check_servers(self) -> None:
         """Raise unless a move between these two is possible."""
@@ -111,11 +140,15 @@ class Direction(ABC):
     def _claim(self, state: State, **fields: Any) -> State:
         """Become the mover of this state, or fail if another process has changed the move since."""
         if not state.is_under_way:
-            plan, values = self._plan, self._control.fence_values()
+            plan, notes = self._plan, state.notes
+            place, is_fenced = plan.address.place, self._control.is_fenced()
+            if place != notes.place:
+                notes = Notes()
             fields = {
-                "place": plan.address.place, "databases": plan.databases, "phase": "following",
-                "is_inward": plan.is_inward, "route": self.source_route, "request": None,
-                "fence_before": state.notes.fence_before if self._control.is_fenced() else values,
+                "place": place, "moved": state.notes.moved | {place: plan.databases},
+                "phase": "following", "is_inward": plan.is_inward, "route": self.source_route,
+                "request": None, "users": "", "key_rules": notes.key_rules,
+                "fence_before": notes.fence_before if is_fenced else self._control.fence_values(),
             } | fields  # fmt: skip
         elif state.notes.run_id == self._run_id:
             self._control.close_connection(state.notes.connection)
@@ -152,6 +185,9 @@ class Direction(ABC):
         if obstacles := copier.obstacles:
             raise SwitchRefusedError(f"the target lacks {'; '.join(obstacles)}")
 
+    def carry_users(self) -> None:  # noqa: B027
+        """Copy the users, if the plan asks for that."""
+
     @abstractmethod
     def take_over(self, state: State) -> State:
         """Begin the move, or become the mover of the one that is under way."""
@@ -173,7 +209,7 @@ class Direction(ABC):
         """Stop the source's writes, make the last pass, and commit the phase `switched`."""
 
     @abstractmethod
-    def finish(self, state: State, began_s: float) -> State:
+    def finish(self, state: State, began_s: float | None) -> State:
         """Do what follows the commit. It is safe to repeat this."""
 
     @abstractmethod
@@ -188,7 +224,7 @@ class Direction(ABC):
 class Inward(Direction):
     """From Redis into the cluster."""
 
-    overhead_s = _NOTICE_S + DRAIN_S
+    overhead_s = _NOTICE_S + DRAIN_S + _LAST_REPLIES_S
     source_route = TO_REDIS
 
     def __init__(self, plan: Plan, token: int, stack: contextlib.ExitStack) -> None:
@@ -197,13 +233,12 @@ class Inward(Direction):
         self._target = ClusterTarget(plan.clients, plan.databases, token)
 
     def take_over(self, state: State) -> State:
-        has_old_copy = (
-            not state.notes.is_inward
-            and state.notes.phase == "switched"
-            and state.notes.databases == self.databases
-        )
         if state.is_under_way and state.notes.phase == "switched":
             return self._claim(state)
+        if not state.is_under_way:
+            self._check_earlier(state)
+        # Only a move out of the cluster leaves a fence behind.
+        has_old_copy = not state.is_under_way and state.fenced & self._mask == self._mask
         if has_old_copy or (state.is_under_way and state.notes.phase != "none"):
             self._check_restart(state)
             return self._claim(state)
@@ -212,18 +247,21 @@ class Inward(Direction):
                 f"{self._plan.address.place} was fenced by an earlier move, so its data is old; if "
                 "you want that data, send it CONFIG SET min-replicas-to-write 0"
             )
-        self._check_empty()
+        self._check_empty(state)
         claimed = self._claim(state, phase="none", fenced=state.fenced | self._mask)
         try:
-            self._check_empty()  # A client may have written before the fence.
+            self._check_empty(claimed)  # A client may have written before the fence.
         except RaftKvError:
-            self._update(mover=0, fenced=claimed.unfenced)
+            earlier = {"routes": state.routes, "moved": state.notes.moved}
+            self._update(mover=0, fenced=claimed.unfenced, **earlier)
             raise
         return self._update(phase="following")
 
-    def _check_empty(self) -> None:
+    def _check_empty(self, state: State) -> None:
         has_libraries = _only(self.databases) is None and self._target.run(0, [_LIBRARIES])[0]
         if counts := self._target.key_counts():
+            if state.routes.get(self._plan.address.place) == TO_CLUSTER:
+                raise RaftKvError("this Redis has been switched, and the cluster takes the writes")
             raise RaftKvError(
                 f"the cluster has {count_of(sum(counts.values()), 'key')} that a move would "
                 "delete; flush them, or move one database with --db and --into"
@@ -236,10 +274,11 @@ class Inward(Direction):
         theirs = sum(n for one, n in self._redis.key_counts().items() if one in self.databases)
         ours = sum(self._target.key_counts().values())
         if state.notes.run_id != self._run_id and 2 * theirs < ours:
+            ending = "end the move with --cancel" if state.is_under_way else _FORGET
             raise RaftKvError(
                 f"Redis has restarted with {count_of(theirs, 'key')}, and the cluster has "
                 f"{ours:,}. Nothing was deleted. To keep the cluster's copy, which may lack recent "
-                "writes, end the move with --cancel. To follow Redis as it is now, also flush the "
+                f"writes, {ending}. To follow Redis as it is now, also flush the "
                 "cluster, and begin again."
             )
 
@@ -248,7 +287,26 @@ class Inward(Direction):
 
     def advice(self) -> list[str]:
         shared = "The switch stops the writes to all databases of Redis, also to those that stay."
-        return [*self._control.shortcomings(), *[shared] * (_only(self.databases) is not None)]
+        advice = [*self._control.shortcomings(), *[shared] * (_only(self.databases) is not None)]
+        if self._plan.copies_users:
+            report = copy_users(self._redis, self._plan.clients(0), is_trial=True)
+            advice += (f"the switch will leave out {line}" for line in report.left_out)
+        return advice
+
+    def carry_users(self) -> None:
+        """Copy them as late as possible, so that no login that Redis has revoked comes along."""
+        if not self._plan.copies_users:
+            return
+        lines = str(self._redis.execute_all([("ACL", "LIST")])[0])
+        digest = blake2b(lines.encode(), digest_size=8).hexdigest()
+        if self._record.read().notes.users not in ("", digest):
+            raise SwitchRefusedError(
+                "Redis' users have changed since an earlier attempt copied them. Make the same "
+                "changes in the cluster, and follow without --users"
+            )
+        self._update(users=digest)
+        for line in copy_users(self._redis, self._plan.clients(0)).left_out:
+            self._plan.warn(f"left out {line}")
 
     def prepare(self, request: Request) -> None:
         if self._control.can_fence and self._control.can_kill:
@@ -267,8 +325,9 @@ class Inward(Direction):
         control.end_waits_for_jobs()
         self._drain(copier, DRAIN_S)
         control.pause(request.pause_s_max + _SPARE_S)
-        count = control.change_count()
+        count, paused_s = control.change_count(), time.monotonic()
         self._last_pass(copier, check_time)
+        time.sleep(max(paused_s + _LAST_REPLIES_S - time.monotonic(), 0))
         # Redis refuses fenced writes even during a pause, so the fence comes late.
         control.fence()
         # The pause may have been denied, or have ended too soon.
@@ -278,7 +337,7 @@ class Inward(Direction):
             self._last_pass(copier, check_time)
         return self._update(phase="switched", route=TO_CLUSTER, fenced=state.unfenced)
 
-    def finish(self, state: State, began_s: float) -> State:
+    def finish(self, state: State, began_s: float | None) -> State:
         answer = _answer_to(state, began_s)
         self._control.unpause()
         self._control.repeat_on_replicas()
@@ -286,6 +345,8 @@ class Inward(Direction):
 
     def cancel(self, state: State) -> None:
         self.undo(self._claim(state), "the move was cancelled")
+        if state.notes.phase == "abandoned":
+            self._reopen(state)
         self._update(mover=0, phase="cancelled", fenced=state.unfenced)
 
     def _reopen(self, state: State) -> None:
@@ -314,12 +375,14 @@ class Outward(Direction):
             return self._claim(state, **{"phase": "switching"} if is_lost else {})
         if state.fenced & self._mask:
             raise RaftKvError("these databases have moved out of the cluster, so their data is old")
-        keys = sum(n for one, n in self._redis.key_counts().items() if one in self._plan.databases)
-        is_old_copy = self._has_same_sides(state) and self._control.is_fenced()
-        if (keys or (self._redis.libraries and self._redis.database is None)) and not is_old_copy:
+        self._check_earlier(state)
+        # Other databases count too: their users would lose their keys until the switch.
+        keys = sum(self._redis.key_counts().values())
+        has_moved = state.notes.moved.get(self._plan.address.place) == self._plan.databases
+        if (keys or self._redis.libraries) and not (has_moved and self._control.is_fenced()):
             raise RaftKvError(
-                f"Redis has {count_of(keys, 'key')} or functions that a move would delete, and it "
-                "was not fenced by a move to this cluster; flush it first"
+                f"Redis has {count_of(keys, 'key')} or functions, and was not fenced by a move of "
+                "the same databases; flush it first, or take an empty one"
             )
         return self._claim(state)
 
@@ -365,7 +428,7 @@ class Outward(Direction):
             self._last_pass(copier, check_time)
         return self._update(phase="switched")
 
-    def finish(self, state: State, began_s: float) -> State:
+    def finish(self, state: State, began_s: float | None) -> State:
         self._control.lift_fence(state.notes.fence_before)
         self._control.admit_users(state.notes.key_rules)
         answer = _answer_to(state, began_s)
@@ -383,9 +446,10 @@ class Outward(Direction):
         self._update(route=TO_CLUSTER, fenced=state.unfenced)
 
 
-def _answer_to(state: State, began_s: float) -> Answer | None:
+def _answer_to(state: State, began_s: float | None) -> Answer | None:
     request = state.notes.request
-    return Answer(request.id, time.monotonic() - began_s) if request else state.notes.answer
+    pause_s = None if began_s is None else time.monotonic() - began_s
+    return Answer(request.id, pause_s) if request else state.notes.answer
 
 
 def _only(databases: dict[int, int]) -> int | None:

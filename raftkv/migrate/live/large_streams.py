@@ -71,10 +71,14 @@ class LargeStream:
         self._copied = head
 
     def lacks_entries(self) -> bool:
-        """Compare the entries that have been copied, and that the source still has."""
+        """Compare the entries that have been copied, and that the source still has.
+
+        If one differs, the next update copies the whole stream.
+        """
         last = self._copied.stream.last if self._copied else LOWEST
         for page in batched(self._entries(self._source, LOWEST, last), _PAGE_ENTRIES, strict=False):
             copies = self._entries(self._target, page[0][:2], page[-1][:2], is_open=False)
+            self._write([])  # It raises if a switch has run out of time.
             if not set(page).issubset(copies):
                 self._copied = None
                 return True

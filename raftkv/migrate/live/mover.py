@@ -21,6 +21,7 @@ from raftkv.migrate.live.directions import Direction, Inward, Outward, Plan
 from raftkv.migrate.live.errors import BeginAgainError, SwitchRefusedError
 from raftkv.migrate.live.record import Answer, Record, Request, State, owned_by
 from raftkv.migrate.live.targets import Target
+from raftkv.migrate.redis_source import UnreachableError
 from raftkv.types.move_routes import HOLD
 
 _POLL_S: Final = 0.2
@@ -37,14 +38,14 @@ class Progress(NamedTuple):
     Attributes:
         done: The keys that have been copied or compared.
         keys: The keys of the source.
-        pause_s: How long a switch would pause the writes now, or has paused them.
+        pause_s: How long a switch would pause the writes now, or has paused them, if known.
         detail: What prevents a switch, or else which keys would take the time of the pause.
     """
 
     state: Literal["copying", "comparing", "ready", "blocked", "switched"]
     done: int = 0
     keys: int = 0
-    pause_s: float = 0.0
+    pause_s: float | None = None
     detail: str = ""
 
 
@@ -70,9 +71,8 @@ class Mover:
         while True:
             try:
                 with contextlib.ExitStack() as stack:
-                    state = self._follow(self._connect(stack))
-                pause_s = state.notes.answer.pause_s if state.notes.answer else 0.0
-                self._show(Progress("switched", pause_s=pause_s))
+                    answer = self._follow(self._connect(stack))
+                self._show(Progress("switched", pause_s=answer.pause_s if answer else None))
                 return
             except RaftKvError as error:
                 is_outage = isinstance(error, RequestError) and not isinstance(error, CommandError)
@@ -89,31 +89,31 @@ class Mover:
             time.sleep(_RETRY_S if self._progress.state == "copying" else 0)
             self._progress = Progress("copying")
 
-    def cancel(self) -> None:
-        """End the move without a switch, so that the source goes on serving."""
+    def cancel(self) -> bool:
+        """End the move without a switch; return False if Redis could not be reached."""
         state, plan = self._record.read(), self._plan
-        if not state.is_under_way or (state.place, state.notes.is_inward) != (
-            plan.address.place, plan.is_inward,
-        ):  # fmt: skip
+        is_open = state.is_under_way or state.notes.phase == "abandoned"
+        is_same = (state.place, state.notes.is_inward) == (plan.address.place, plan.is_inward)
+        if not (is_open and is_same):
             raise RaftKvError(f"there is no such move: {_described(state)}")
         if state.notes.phase == "switched":
             if state.route != HOLD:
                 self._record.update_as(state.mover, mover=0, request=None)
             advice = "; use --follow to finish it" * (state.route == HOLD)
             raise RaftKvError(f"the switch has happened, and cannot be cancelled{advice}")
-        self._plan = plan._replace(databases=state.notes.databases)
+        kind = Inward if plan.is_inward else Outward
         with contextlib.ExitStack() as stack:
             try:
-                direction = self._connect(stack)
-            except BeginAgainError as error:
-                plan.warn(f"Redis was left as it is: {error}")
+                direction = kind(plan._replace(databases=state.databases), self._token, stack)
+            except UnreachableError as error:
+                plan.warn(str(error))
                 self._record.update_as(
-                    state.mover, mover=0, phase="cancelled", request=None,
-                    route=(Inward if plan.is_inward else Outward).source_route,
+                    state.mover, mover=0, phase="abandoned", request=None, route=kind.source_route,
                     fenced=state.unfenced,
                 )  # fmt: skip
-            else:
-                direction.cancel(state)
+                return False
+            direction.cancel(state)
+        return True
 
     def _connect(self, stack: contextlib.ExitStack) -> Direction:
         self._token += 1
@@ -136,14 +136,14 @@ class Mover:
     def _settle(self, direction: Direction, state: State) -> State:
         """Finish or undo the switch that an earlier connection or process has left."""
         if state.notes.phase == "switched":
-            return direction.finish(state, time.monotonic())
+            return direction.finish(state, None)
         direction.undo(state, "the mover was interrupted, and has undone what it had begun")
         return state
 
-    def _follow(self, direction: Direction) -> State:
+    def _follow(self, direction: Direction) -> Answer | None:
         state = self._record.read()
-        if direction.is_this(state) and state.notes.phase == "switched" and not state.is_under_way:
-            return state
+        if direction.is_complete(state):
+            return None
         if self._has_begun and not self._is_mine(state):
             owned_by(self._token, state)
         if state.is_under_way and not direction.is_this(state):
@@ -152,46 +152,49 @@ class Mover:
             direction.check_servers()
         state = direction.take_over(state)
         self._has_begun = True
-        if (state := self._settle(direction, state)).notes.phase == "switched":
-            return state
+        if self._settle(direction, state).notes.phase == "switched":
+            return None
         source, target = direction.sides()
         copier = Copier(source, target, direction.databases)
         for advice in () if self._has_advised else direction.advice():
             self._plan.warn(advice)
         self._has_advised = True
-        target.before_write = self._refuse_request
-        self._scan("copying", copier.copy_all(), copier.key_count())
-        self._scan("comparing", copier.compare_all(), copier.key_count())
+        target.before_write = attend = partial(self._attend, direction)
+        self._scan("copying", copier.copy_all(), copier.key_count(), attend)
+        self._scan("comparing", copier.compare_all(), copier.key_count(), attend)
         while True:
             target.before_write = lambda: None
             request = self._await_request(direction, copier)
             try:
-                return self._switch(direction, copier, target, request)
+                return self._switch(direction, copier, target, request).notes.answer
             except SwitchRefusedError as error:
                 direction.undo(self._record.read(), str(error))
 
-    def _scan(self, name: Literal["copying", "comparing"], pages: Iterator[int], keys: int) -> None:
+    def _scan(
+        self, name: Literal["copying", "comparing"], pages: Iterator[int], keys: int,
+        attend: Callable[[], None],
+    ) -> None:  # fmt: skip
         self._report(Progress(name, 0, keys))
         for done in pages:
             self._progress = Progress(name, done, max(keys, done))
-            self._refuse_request()
+            attend()
 
     def _report(self, progress: Progress) -> None:
         self._progress = progress
         self._show(progress)
 
-    def _refuse_request(self) -> None:
-        """During a scan, tell `raftkv switch` that it has come too early."""
-        self._show(self._progress)  # One large key may take minutes.
-        if time.monotonic() > self._polled_s + _POLL_S and (request := self._request()):
+    def _attend(self, direction: Direction) -> None:
+        """During a scan, show the progress, and tell `raftkv switch` that it has come too early."""
+        if time.monotonic() < self._polled_s + _POLL_S:
+            return
+        self._polled_s = time.monotonic()
+        self._show(self._progress)
+        direction.keep_alive()
+        if request := owned_by(self._token, self._record.read()).notes.request:
             name, done, keys, *_ = self._progress
             refusal = f"the move is not ready: it is {name} the keys, {done:,} of {keys:,}"
             answer = Answer(request.id, refusal=refusal)
             self._record.update_as(self._token, request=None, answer=answer)
-
-    def _request(self) -> Request | None:
-        self._polled_s = time.monotonic()
-        return owned_by(self._token, self._record.read()).notes.request
 
     def _await_request(self, direction: Direction, copier: Copier) -> Request:
         """Follow the source, and take the first request for a switch."""
@@ -201,6 +204,7 @@ class Mover:
             return state.changed(request=request and replace(request, is_taken=True))
 
         while True:
+            direction.keep_alive()
             pass_s = _timed(copier.catch_up)
             keys, obstacles = copier.key_count(), "; ".join(copier.obstacles)
             pause_s, detail = pass_s + direction.overhead_s, obstacles or copier.slowest()
@@ -224,6 +228,7 @@ class Mover:
             raise SwitchRefusedError(f"the target lacks {'; '.join(obstacles)}")
         if pause_s > request.pause_s_max:
             raise _too_long(request, copier, f"would take {pause_s:.2f} s, more than")
+        direction.carry_users()
         began_s = time.monotonic()
         target.before_write = partial(_check_time, request, copier, began_s)
         return direction.finish(direction.switch(copier, request, target.before_write), began_s)
@@ -251,5 +256,5 @@ def _described(state: State) -> str:
     if not state.is_under_way:
         return "no move is under way"
     way = "from" if state.notes.is_inward else "to"
-    only = f" for database {min(state.notes.databases)}" * (len(state.notes.databases) == 1)
+    only = f" for database {min(state.databases)}" * (len(state.databases) == 1)
     return f"a move {way} {state.place} is under way{only}"

@@ -13,6 +13,7 @@ from raftkv import Client
 from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.commands.move import NOT_THE_MOVER
 from raftkv.migrate.staging import repeated
+from raftkv.types.move_routes import routes_in, text_of
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -30,10 +31,13 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The mover's answer to the request with this id; `refusal` is empty after a switch."""
+    """The mover's answer to the request with this id; `refusal` is empty after a switch.
+
+    `pause_s` is None if the switch was interrupted, so that nobody has measured it.
+    """
 
     id: int
-    pause_s: float = 0.0
+    pause_s: float | None = None
     refusal: str = ""
 
 
@@ -41,18 +45,23 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True):
     """The part of the state that the store does not interpret. It is stored as JSON.
 
     Attributes:
+        place: The `host:port` of the Redis of the current or last move.
         is_inward: Redis is the source.
-        phase: `none` while a new move checks that the target is empty.
-        databases: The cluster's number for each of Redis' databases that is moved.
+        phase: `none` while a new move checks that the target is empty. A move is `abandoned` if it
+            was cancelled while Redis could not be reached.
+        moved: For each Redis, the cluster's number for each database of its last move.
+        users: A digest of Redis' users, once they have been copied.
         run_id: That of the Redis process which the mover was last connected to.
         connection: The id of that connection.
         fence_before: Redis' own values of the settings that fence it.
         key_rules: The rules that each of Redis' users has lost, while Redis is the target.
     """
 
+    place: str = ""
     is_inward: bool = True
-    phase: Literal["none", "following", "switching", "switched", "cancelled"] = "none"
-    databases: dict[int, int] = {}
+    phase: Literal["none", "following", "switching", "switched", "cancelled", "abandoned"] = "none"
+    moved: dict[str, dict[int, int]] = {}
+    users: str = ""
     run_id: str = ""
     connection: int = 0
     fence_before: list[str] = []
@@ -67,9 +76,20 @@ class State(msgspec.Struct, frozen=True):
     number: int
     mover: int
     fenced: int
-    route: bytes
-    place: str
+    routes: dict[str, bytes]
     notes: Notes
+
+    @property
+    def place(self) -> str:
+        return self.notes.place
+
+    @property
+    def route(self) -> bytes:
+        return self.routes.get(self.place, b"")
+
+    @property
+    def databases(self) -> dict[int, int]:
+        return self.notes.moved.get(self.place, {})
 
     @property
     def is_under_way(self) -> bool:
@@ -78,10 +98,12 @@ class State(msgspec.Struct, frozen=True):
     @property
     def unfenced(self) -> int:
         """`fenced` without the databases of this move."""
-        return self.fenced & ~sum(1 << one for one in self.notes.databases.values())
+        return self.fenced & ~sum(1 << one for one in self.databases.values())
 
     def changed(self, **fields: Any) -> State:
-        """Return a copy with other values for some of its own fields or those of its notes."""
+        """Return a copy with other values for some of its fields, of its notes, or `route`."""
+        if "route" in fields:
+            fields["routes"] = self.routes | {fields.get("place", self.place): fields.pop("route")}
         own = {name: fields.pop(name) for name in self.__struct_fields__ if name in fields}
         return replace(self, **own, notes=replace(self.notes, **fields))
 
@@ -102,7 +124,7 @@ class Record:
         """Apply a change, which may be called again if another process changes the state first."""
         state = self.read()
         while (wanted := change(state)) != state:
-            fields = wanted.mover, wanted.fenced, wanted.route, wanted.place
+            fields = wanted.mover, wanted.fenced, text_of(wanted.routes)
             notes = msgspec.json.encode(wanted.notes)
             # A repetition finds another number, and so changes nothing.
             send = partial(self._client.execute, "RAFT", "MOVESET", state.number, *fields, notes)
@@ -123,9 +145,9 @@ def owned_by(token: int, state: State) -> State:
 
 
 def _state_of(reply: list[Any]) -> State:
-    number, mover, fenced, route, place, notes = reply
+    number, mover, fenced, routes, notes = reply
     try:
         decoded = msgspec.json.decode(notes or b"{}", type=Notes)
     except msgspec.DecodeError as error:
         raise RaftKvError(f"cannot read the notes of RAFT MOVESTATE: {error}") from None
-    return State(number, mover, fenced, route, place.decode(errors="replace"), decoded)
+    return State(number, mover, fenced, routes_in(routes), decoded)

@@ -20,6 +20,10 @@ _FENCE: Final = ("1000000", "10")
 _UNFENCED: Final = ("0", "10")
 _KILLS: Final = [("CLIENT", "KILL", "TYPE", kind) for kind in ("normal", "pubsub")]
 _REWRITE: Final = ("CONFIG", "REWRITE")
+_NO_REWRITE: Final = (
+    "Redis cannot rewrite its config file, so it would take writes again after a restart. After "
+    "the switch, stop Redis, or keep the applications away from it."
+)
 # The id of no client.
 _NOBODY: Final = 1 << 62
 # While Redis is the target, only this user may touch keys.
@@ -70,12 +74,20 @@ class RedisControl:
                 "Redis denies CLIENT LIST or CLIENT UNBLOCK, so a Celery worker can lose the job "
                 "that it takes just before the pause. Stop such workers for the switch."
             )
-        if not self._succeeds(_REWRITE):
-            yield (
-                "Redis cannot rewrite its config file, so it would take writes again after a "
-                "restart. After the switch, stop Redis, or keep the applications away from it."
-            )
-        yield from self._on_replicas([("CONFIG", "GET", *_SETTINGS), _REWRITE])
+        if not self._may_rewrite():
+            yield _NO_REWRITE
+        yield from self._on_replicas([("CONFIG", "GET", *_SETTINGS)])
+
+    def _may_rewrite(self) -> bool:
+        """Ask without rewriting, which would also write the users into the file."""
+        has_file = self._server.info("server").get("config_file")
+        # Outside a transaction, DISCARD fails with another error if it is allowed.
+        may_discard = "without MULTI" in str(self._server.execute_all([("DISCARD",)])[0])
+        if not (has_file and may_discard and self._succeeds(("MULTI",))):
+            return False
+        may_rewrite = self._succeeds(_REWRITE)
+        self._server.execute("DISCARD")
+        return may_rewrite
 
     def _on_replicas(self, requests: list[tuple[str, ...]]) -> Iterator[str]:
         """Send requests to each replica, and yield advice about those that fail."""
@@ -134,7 +146,8 @@ class RedisControl:
             (reply,) = self._server.execute_all([("DEL", STAGING_PREFIX + b"fence")])
             if not str(reply).startswith(("NOREPLICAS", "NOPERM")):
                 raise SwitchRefusedError("Redis takes writes in spite of min-replicas-to-write")
-            self._succeeds(_REWRITE)
+            if not self._succeeds(_REWRITE) and not keeps_clients:
+                self._warn(_NO_REWRITE)
 
     def lift_fence(self, values: Sequence[str], *, lasts: bool = True) -> None:
         """Return to earlier values of the settings; with `lasts`, also after a restart."""

@@ -55,7 +55,7 @@ DBLIMIT <db> [<size>]
     Return or set the memory limit of a database. The size 0 removes it.
 MOVESTATE | MOVEROUTE
     Return the state of a live move from or to Redis, or only which side serves the applications.
-MOVESET <number> <mover> <fenced> <route> <address> <notes>
+MOVESET <number> <mover> <fenced> <routes> <notes>
     Replace the state of the move if it still has <number>. Use raftkv import --follow instead.
 MOVER <token>
     As the first command of a transaction, let it write to the databases that the move has fenced.

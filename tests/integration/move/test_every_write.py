@@ -48,7 +48,7 @@ class Pair:
         self._leader = cluster.wait_for_leader().client
         wires = [stack.enter_context(Wire(one)) for one in (redis.address, self._leader)]
         number = wires[1].call("RAFT", "MOVESTATE")[0]
-        wires[1].call("RAFT", "MOVESET", number, TOKEN, 0xFFFF * is_inward, "", "", "")
+        wires[1].call("RAFT", "MOVESET", number, TOKEN, 0xFFFF * is_inward, "", "")
         self.source, self.target = wires if is_inward else wires[::-1]
         self._connections = stack.enter_context(contextlib.ExitStack())
         self.restarts = -1
@@ -136,6 +136,17 @@ def test_a_stream_that_is_copied_entry_by_entry_follows_every_command(pair, monk
 
     assert {"XADD", "XACK", "XSETID", "XGROUP|DELCONSUMER", "XAUTOCLAIM"} <= executed
     assert refused <= (set() if server == "redis-8.8" else {"XNACK"})
+
+
+@DIRECTIONS
+def test_a_large_stream_that_is_replaced_by_one_with_the_same_ids(pair):
+    def entries(key, middle):
+        return [
+            ("XADD", key, f"{n}-0", "n", middle if n == 500 else "x" * 99) for n in range(1, 999)
+        ]
+
+    assert pair.after(*entries("stream", "secret")) == []
+    assert pair.after(*entries("redacted", "hidden"), ("RENAME", "redacted", "stream")) == []
 
 
 def collection_request(choose: random.Random):

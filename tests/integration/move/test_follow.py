@@ -135,7 +135,7 @@ def test_a_move_deletes_nothing_that_the_target_had(cluster, redis, commands):
     assert (leader.call("INCR", "ours"), redis.call("INCR", "theirs")) == (2, 2)
 
 
-def test_one_database_moves_beside_other_applications(cluster, redis, commands):
+def test_one_database_moves_beside_other_applications(cluster, redis, commands, tmp_path):
     leader = cluster.wait_for_leader()
     leader.call("SET", "neighbour", 1)
     redis.call("SET", "mine", 1)
@@ -148,12 +148,46 @@ def test_one_database_moves_beside_other_applications(cluster, redis, commands):
             commands.switch()
         assert (moved.call("INCR", "mine"), moved.call("DBSIZE")) == (2, 1)
 
+    redis.call("CONFIG", "SET", "min-replicas-to-write", 0)
+    assert "go back to old data" in commands.refusal("import", redis.url + "/1", "--follow")
+    redis.call("CONFIG", "SET", "min-replicas-to-write", 1_000_000)
+    with Redis(tmp_path) as other:
+        commands.move("import", other.url, "--db", "7")
     commands.move("export", redis.url)
 
     assert (redis.call("MGET", "mine", "neighbour"), leader.call("INCR", "neighbour")) == (
         [b"2", None], 3,
     )  # fmt: skip
     assert "db1:keys=1" in redis.call("INFO", "keyspace").decode()
+
+
+def test_following_changes_no_file_and_the_switch_copies_the_users_of_its_moment(
+    cluster, redis, commands
+):
+    redis.call("ACL", "SETUSER", "revoked", "on", ">secret")
+    config, leader = redis.config.read_text(), cluster.wait_for_leader()
+    with commands.following("import", redis.url, "--users") as follower:
+        follower.wait_for("ready")
+        assert (redis.config.read_text(), follower.errors) == (config, "")
+        redis.call("ACL", "DELUSER", "revoked")
+        redis.call("ACL", "SETUSER", "recent", "on", ">secret")
+        commands.switch()
+    assert leader.call("ACL", "USERS") == [b"default", b"recent"]
+
+    leader.call("ACL", "DELUSER", "recent")
+    assert commands.run("import", redis.url, "--follow", "--users").returncode == 0
+    assert leader.call("ACL", "USERS") == [b"default"]
+
+
+def test_a_redis_that_closes_idle_connections_is_followed_without_a_break(redis, commands):
+    redis.call("CONFIG", "SET", "timeout", 1)
+    with commands.following("export", redis.url) as follower, Wire(redis.address) as idle:
+        follower.wait_for("ready")
+        idle.read_to_end()
+        with Wire(redis.address) as later:
+            later.read_to_end()
+        commands.switch()
+        assert follower.errors == ""
 
 
 def test_replicas_are_fenced_too(redis, commands, tmp_path):

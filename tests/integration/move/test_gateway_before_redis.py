@@ -1,6 +1,7 @@
 """`raftkv gateway --redis`: applications keep one URL before, during and after a move."""
 
 import contextlib
+import select
 import signal
 import ssl
 import threading
@@ -34,7 +35,9 @@ def side_of(wire):
 
 def set_route(cluster, route, place):
     leader = cluster.wait_for_leader()
-    leader.call("RAFT", "MOVESET", leader.call("RAFT", "MOVESTATE")[0], 0, 0, route, place, "")
+    leader.call(
+        "RAFT", "MOVESET", leader.call("RAFT", "MOVESTATE")[0], 0, 0, f"{place} {route}", ""
+    )
 
 
 @pytest.mark.parametrize("resume", [True, False], ids=["resuming", "plain"])
@@ -115,10 +118,39 @@ def test_no_client_is_served_before_the_move_has_begun(cluster, redis):
         assert "no move has begun" in str(call(gateway.address, "SET", "k", 1))
 
 
-def test_a_later_move_of_another_redis_does_not_concern_the_gateway(cluster, redis):
-    set_route(cluster, "redis", "127.0.0.1:1")
+def test_a_move_of_another_redis_changes_no_route(cluster, redis, commands, tmp_path):
+    with commands.following("import", redis.url) as follower:
+        follower.wait_for("ready")
+    assert commands.run("import", redis.url, "--cancel").returncode == 0
+    with Redis(tmp_path) as other:
+        commands.move("import", other.url, "--db", "5")
+
+    for server, side in ((redis, "redis"), (other, "raftkv")):
+        with before(cluster, server.address) as gateway, Wire(gateway.address) as wire:
+            assert side_of(wire) == side
+
+
+@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="needs Linux")
+@pytest.mark.parametrize("route", ["redis", "raftkv"])
+def test_a_client_that_sends_before_it_reads_gets_its_last_replies(cluster, redis, route):
+    """Node.js drops what it has not read once a write fails, and ioredis sends all again."""
+    set_route(cluster, route, redis.address)
     with before(cluster, redis.address) as gateway, Wire(gateway.address) as wire:
-        assert side_of(wire) == "raftkv"
+        assert side_of(wire) == route
+        wire.send(encode("INCR", "count"))
+        server = redis if route == "redis" else cluster.wait_for_leader()
+        wait_until(lambda: server.call("GET", "count"))
+        set_route(cluster, "hold", redis.address)
+        redis.call("CLIENT", "KILL", "TYPE", "normal")
+        hang_up = select.poll()
+        hang_up.register(wire.socket, select.POLLRDHUP)
+        assert hang_up.poll(10_000)
+
+        for _ in range(20):
+            wire.send(encode("INCR", "count"))
+            time.sleep(0.005)
+
+        assert (wire.last_replies(), server.call("GET", "count")) == ([1], b"1")
 
 
 def test_without_the_cluster_it_relays_only_until_a_switch_is_possible(cluster, redis):

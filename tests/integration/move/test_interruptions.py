@@ -46,7 +46,7 @@ class Run:
         """Offer a write to both sides, as if the pause had run out; return who took it."""
         self.redis.call("CLIENT", "UNPAUSE")
         sides = {"redis": self.redis.address, "raftkv": self.leader}
-        if not call(self.leader, "RAFT", "MOVEROUTE")[0]:
+        if not call(self.leader, "RAFT", "MOVEROUTE"):
             del sides["raftkv"]  # The move has not begun, and no gateway serves the cluster.
         takers = [one for one in sides if isinstance(call(sides[one], "INCR", "count"), int)]
         self.acknowledged += len(takers)
@@ -144,6 +144,37 @@ def test_a_request_that_no_mover_has_seen_causes_no_later_switch(cluster, redis,
         with commands.following("import", redis.url) as second:
             second.wait_for("ready")
             assert "interrupted" in record.read().notes.answer.refusal
+
+
+def test_a_rehearsed_move_does_not_pass_for_the_real_one(cluster, redis, commands):
+    leader = cluster.wait_for_leader()
+    redis.call("SET", "k", "rehearsal")
+    commands.move("import", redis.url)
+    redis.call("CONFIG", "SET", "min-replicas-to-write", 0)
+    redis.call("SET", "k", "real")
+    assert "has been switched" in commands.refusal("import", redis.url, "--follow")
+
+    leader.call("FLUSHALL")
+    commands.move("import", redis.url)
+
+    assert leader.call("GET", "k") == b"real"
+
+
+def test_a_cancellation_that_cannot_reach_redis_can_be_repeated(cluster, commands, tmp_path):
+    with Redis(tmp_path, "requirepass secret") as redis:
+        url, app = f"redis://:secret@{redis.address}", ("AUTH", "secret")
+        with commands.following("export", url) as follower:
+            follower.wait_for("ready")
+        assert "NOAUTH" in commands.refusal("export", redis.url, "--cancel")
+        with Wire(redis.address) as wire:
+            wire.pipeline([app, ("CONFIG", "REWRITE")])
+    assert "repeat this command if Redis returns" in commands.refusal("export", url, "--cancel")
+
+    with redis, Wire(redis.address) as wire:
+        assert "NOPERM" in str(wire.pipeline([app, ("GET", "k")])[1])
+        assert commands.run("export", url, "--cancel").returncode == 0
+    with redis, Wire(redis.address) as wire:
+        assert wire.pipeline([app, ("GET", "k"), ("ACL", "USERS")])[1:] == [None, [b"default"]]
 
 
 def test_the_copy_is_kept_if_redis_restarts_empty(cluster, redis, commands):

@@ -162,7 +162,7 @@ def address_of(place: str) -> RedisAddress:
 
 def forget_move(leader: str) -> None:
     """Return a cluster to the state before any move, without keys, functions or indexes."""
-    call(leader, "RAFT", "MOVESET", call(leader, "RAFT", "MOVESTATE")[0], 0, 0, "", "", "")
+    call(leader, "RAFT", "MOVESET", call(leader, "RAFT", "MOVESTATE")[0], 0, 0, "", "")
     assert call(leader, "FLUSHALL") == call(leader, "FUNCTION", "FLUSH") == b"OK"
 
 

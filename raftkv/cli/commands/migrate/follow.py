@@ -20,8 +20,7 @@ from raftkv.kv.catalog.databases import DATABASES
 from raftkv.migrate.live.directions import Plan
 from raftkv.migrate.live.mover import Mover, Progress
 from raftkv.migrate.live.record import Record
-from raftkv.migrate.redis_source import RedisAddress, RedisSource, is_address
-from raftkv.migrate.users import copy_users
+from raftkv.migrate.redis_source import RedisAddress, is_address
 
 # The time between two lines about the same state.
 _LINE_S: Final = 5.0
@@ -55,32 +54,37 @@ def move(
     target.announce_writes()
     with contextlib.ExitStack() as stack:
         clients = open_clients(target, stack, exactly_once=True)
-        only, last = address.database, Record(clients(0)).read()
+        only = address.database
+        earlier = Record(clients(0)).read().notes.moved.get(address.place, {})
         databases = {one: one for one in (range(DATABASES) if only is None else (only,))}
         if only is not None and into is not None:
             databases = {only: into}
-        elif not is_inward and last.place == address.place and len(last.notes.databases) == 1:
-            # The way back takes what the way in has brought.
-            databases = last.notes.databases if only in (None, *last.notes.databases) else databases
+        elif not is_inward and len(earlier) == 1 and only in (None, *earlier):
+            databases = earlier  # The way back takes what the way in has brought.
         login_at = partial(_login_at, target)
-        plan = Plan(address, is_inward, databases, clients, login_at, terminal.echo_warning)
+        plan = Plan(
+            address, is_inward, databases, clients, login_at, terminal.echo_warning, copies_users
+        )
         mover = Mover(plan, _Lines(plan, target).show)
         if cancels:
-            mover.cancel()
-            left = "The cluster takes writes again, and keeps its copy."
-            text = f"cancelled. {left if is_inward else 'Redis is fenced, and keeps its copy.'}"
-            summarise({"state": "cancelled"}, target, text, err=False)
+            _cancel(mover, target, is_inward=is_inward)
             return
-        if copies_users:
-            with contextlib.closing(RedisSource(address, database=only)) as source:
-                for line in copy_users(source, clients(0)).left_out:
-                    terminal.echo_warning(f"left out: {line}")
         try:
             mover.run()
         except KeyboardInterrupt:
             raise RaftKvError(
                 "interrupted\nrepeat the command to go on, or end the move with --cancel"
             ) from None
+
+
+def _cancel(mover: Mover, target: Target, *, is_inward: bool) -> None:
+    if not mover.cancel():
+        raise RaftKvError(
+            "the move has ended, and the cluster takes writes. Redis was left as it is, so repeat "
+            "this command if Redis returns"
+        )
+    left = "The cluster takes writes again" if is_inward else "Redis is fenced, if it allows that"
+    summarise({"state": "cancelled"}, target, f"cancelled. {left}, and keeps its copy.", err=False)
 
 
 def _login_at(target: Target, node: str) -> RedisAddress:
@@ -90,8 +94,8 @@ def _login_at(target: Target, node: str) -> RedisAddress:
     return RedisAddress(node, access.user or "", access.password or "", None, given)
 
 
-def switched_text(place: str, *, is_inward: bool, pause_s: float) -> str:
-    pause = f" after a pause of {pause_s:.2f} s" if pause_s >= 0.005 else ""
+def switched_text(place: str, *, is_inward: bool, pause_s: float | None) -> str:
+    pause = f" after a pause of {pause_s:.2f} s" if pause_s else ""
     return f"switched{pause}: {'the cluster' if is_inward else place} takes the writes now"
 
 
@@ -116,7 +120,7 @@ class _Lines:
             return switched_text(plan.address.place, is_inward=plan.is_inward, pause_s=pause_s)
         if state == "blocked":
             return f"blocked: the target lacks {detail}"
-        if state == "ready":
+        if pause_s is not None:
             cause = f", for {detail}" if pause_s > _LONG_PAUSE_S else ""
             return f"ready: {counted(keys, 'key')}; a switch would pause for {pause_s:.2f} s{cause}"
         return f"{state}: {done:,} of {counted(keys, 'key')}"

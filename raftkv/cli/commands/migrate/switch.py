@@ -33,7 +33,7 @@ def switch(max_pause: float, unfenced: bool, target: Target) -> None:
         except KeyboardInterrupt:
             raise IndefiniteError("interrupted; the switch goes on without this command") from None
     is_inward, answer = state.notes.is_inward, state.notes.answer
-    pause_s = answer.pause_s if answer else 0.0
+    pause_s = answer.pause_s if answer else None
     shown = {"serving": "raftkv" if is_inward else "redis", "pause_s": pause_s}
     text = switched_text(state.place, is_inward=is_inward, pause_s=pause_s)
     summarise(shown, target, text, err=False)

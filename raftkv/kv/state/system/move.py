@@ -16,16 +16,14 @@ class Move(NamedTuple):
         number: Counts the changes, for compare-and-set; 0 before the first move.
         mover: The token of the only process that may write to fenced databases; 0 for none.
         fenced: One bit for each database that refuses the writes of clients.
-        route: Where gateways send their clients; see `types.move_routes`.
-        place: The Redis server's `host:port`.
+        routes: Where gateways send their clients; see `types.move_routes`.
         notes: Whatever else the tools of a move have to remember.
     """
 
     number: int = 0
     mover: int = 0
     fenced: int = 0
-    route: bytes = b""
-    place: bytes = b""
+    routes: bytes = b""
     notes: bytes = b""
 
     def fences(self, key: bytes) -> bool:

@@ -29,7 +29,7 @@ TOKEN = 77
 
 
 def fence(fenced, number=0):
-    return (SET_MOVE, number, TOKEN, fenced, b"redis", b"10.0.0.5:6379", b"{}")
+    return (SET_MOVE, number, TOKEN, fenced, b"10.0.0.5:6379 redis", b"{}")
 
 
 def in_db(db, line):
@@ -95,7 +95,7 @@ def test_only_the_present_mover_writes():
     assert leader.take(multi((MOVER, TOKEN), write, load)) == [[OK, OK, b"library"]]
 
     assert "READONLY" in leader.take(parsed("FUNCTION FLUSH"))[0].message
-    leader.take((SET_MOVE, 1, 0, 0, b"raftkv", b"", b""))
+    leader.take((SET_MOVE, 1, 0, 0, b"", b""))
     for token in (0, TOKEN):
         assert leader.take(multi((MOVER, token), write)) == [ErrorReply(NOT_THE_MOVER)]
 
@@ -118,7 +118,7 @@ def test_a_cache_evicts_nothing_from_a_fenced_database():
 def test_the_state_changes_only_from_the_expected_number():
     store, first = store_at(9), [1, *fence(1)[2:]]
 
-    assert apply(store, [fence(1), fence(3), (STATE, 1)]) == [first, first, first[3:5]]
+    assert apply(store, [fence(1), fence(3), (STATE, 1)]) == [first, first, first[3]]
     assert apply(reload(store), [fence(3, 1)]) == [[2, *fence(3)[2:]]]
 
 
@@ -149,6 +149,4 @@ def test_an_invalid_entry_changes_nothing(logged):
 @pytest.mark.parametrize(("fenced", "notes"), [(b"65536", b""), (b"x", b""), (b"1", bytes(MIB))])
 def test_an_invalid_request_is_refused(fenced, notes):
     with pytest.raises(CommandError):
-        RAFT_PARSERS[b"MOVESET"](
-            [b"RAFT", b"MOVESET", b"0", b"1", fenced, b"", b"", notes], Limits()
-        )
+        RAFT_PARSERS[b"MOVESET"]([b"RAFT", b"MOVESET", b"0", b"1", fenced, b"", notes], Limits())
