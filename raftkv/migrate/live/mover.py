@@ -162,6 +162,7 @@ class Mover:
         target.before_write = attend = partial(self._attend, direction)
         self._scan("copying", copier.copy_all(), copier.key_count(), attend)
         self._scan("comparing", copier.compare_all(), copier.key_count(), attend)
+        copier.catch_up()  # The changes of minutes say nothing about the pause.
         while True:
             target.before_write = lambda: None
             request = self._await_request(direction, copier)
