@@ -15,11 +15,11 @@ from raftkv.migrate.live.server import LiveServer
 from raftkv.migrate.live.targets import RedisTarget
 from tests.support.cluster.moves import (
     EVERY_DATABASE,
-    PROGRAMS,
     Redis,
     address_of,
     differences,
     plan_of,
+    servers,
 )
 from tests.support.cluster.wire import Wire
 from tests.support.sweep.cases import cases_of
@@ -84,7 +84,7 @@ class Pair:
             self.source.call("DEL", "none", *keys)
 
 
-@pytest.fixture(params=PROGRAMS)
+@pytest.fixture(params=servers("redis-8.8"))
 def server(request):
     return request.param
 

@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from tests.support.cluster.moves import PROGRAMS, Redis, differences
+from tests.support.cluster.moves import Redis, differences, servers
 from tests.support.cluster.tls import make_certificates
 from tests.support.cluster.wire import Wire
 from tests.support.free_ports import free_port
@@ -38,7 +38,7 @@ def assert_equal(redis, cluster):
         assert differences(theirs, ours) == []
 
 
-@pytest.mark.parametrize("server", PROGRAMS)
+@pytest.mark.parametrize("server", servers("valkey-9.1"))
 def test_a_move_in_and_back_and_in_again(cluster, commands, tmp_path, server):
     app = "user app on >secret ~app:* %R~shared:* +@all (~log:* +rpush)"
     with Redis(tmp_path, app, "min-replicas-max-lag 7", server=server) as redis:

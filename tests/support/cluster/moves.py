@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftkv import Client
 from raftkv.kv.rdb.dump_restore import FOOTER_BYTES, is_of_valkey
 from raftkv.migrate.compare.values import EQUAL, Timing, compare, decoded
@@ -27,6 +29,13 @@ PROGRAMS = {
     "redis-8.8": require_redis_8,
     "valkey-9.1": require_valkey,
 }
+
+
+def servers(usual: str) -> list[Any]:
+    """Return the names of all servers as parameters; only `usual` runs outside the long tests."""
+    return [one if one == usual else pytest.param(one, marks=pytest.mark.long) for one in PROGRAMS]
+
+
 EVERY_DATABASE = {one: one for one in range(16)}
 
 

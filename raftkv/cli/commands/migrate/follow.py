@@ -25,7 +25,7 @@ from raftkv.migrate.redis_source import RedisAddress, is_address
 # The time between two lines about the same state.
 _LINE_S: Final = 5.0
 # A shorter pause needs no explanation.
-_LONG_PAUSE_S: Final = 0.5
+_LONG_PAUSE_S: Final = 1.0
 _OF_MOVES: Final = ("file", "database", "into", "users")
 
 
