@@ -12,6 +12,7 @@ from raftkv.errors import CommandError, RaftKvError
 from raftkv.kv.rdb.dump_restore import seal
 from raftkv.kv.rdb.reader import (
     EXPIRING_HASHES,
+    STREAM_5,
     STRING,
     kind_of,
     open_value,
@@ -85,6 +86,8 @@ class RedisTarget:
         for record in records:
             if record.value[0] in EXPIRING_HASHES and not self._release.has_field_deadlines:
                 refused[record.key] = "hashes whose fields expire, which this Redis lacks"
+            elif record.value[0] == STREAM_5 and not self._release.has_released_entries:
+                refused[record.key] = "streams with entries that XNACK has released"
             else:
                 commands.append(self._command(record))
         for command, reply in zip(commands, self.write(database, commands), strict=True):

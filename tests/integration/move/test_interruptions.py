@@ -248,6 +248,23 @@ def test_the_leader_dies(cluster, redis, monkeypatch, is_inward, moment):
     assert call(serving, "GET", "count") == b"%d" % run.acknowledged
 
 
+@pytest.mark.parametrize("verb", ["import", "export"])
+def test_the_leader_dies_during_the_first_copy(cluster, redis, commands, verb):
+    leader = cluster.wait_for_leader()
+    source, target = (redis, leader) if verb == "import" else (leader, redis)
+    source.call("MSET", *range(40_000))
+    with Wire(source.address if verb == "import" else leader.client) as wire:
+        wire.pipeline([("XADD", "stream", "*", "n", one) for one in range(10_000)])
+    with commands.following(verb, redis.url) as follower:
+        wait_until(lambda: target.call("DBSIZE"), limit_s=60)
+        leader.kill()
+        follower.wait_for("ready")
+        commands.switch()
+
+    with Wire(redis.address) as theirs, Wire(cluster.wait_for_leader().client) as ours:
+        assert differences(theirs, ours) == []
+
+
 def test_the_switch_command_reopens_the_cluster_if_the_mover_hangs(cluster, redis, commands):
     leader = cluster.wait_for_leader()
     with contextlib.ExitStack() as stack, commands.following("export", redis.url) as follower:
