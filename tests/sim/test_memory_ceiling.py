@@ -89,5 +89,8 @@ def test_a_command_that_the_fence_of_a_move_undoes_has_no_effect(monkeypatch, se
     monkeypatch.setattr(growth, "refusal", counted)
     monkeypatch.setattr(DatasetLimit, "_wanted", wanted)
     monkeypatch.setattr(DatasetLimit, "gap_ms", 200)
+    # The stories before the main run expect their writes to succeed.
+    for name in ("FIRST_MISHAP_SEED", "FIRST_SEARCH_SEED"):
+        monkeypatch.setattr(f"tests.support.sim.run.{name}", seed + 1)
     run_seed(seed, duration_ms=15_000)
     assert any(errors) or seed != FENCE_SEED

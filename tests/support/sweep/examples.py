@@ -118,6 +118,8 @@ WRITTEN = {
     "RAFT|ROUTING": ["", "proxy", "redirect"],
     "RAFT|CACHE": ["REMOVE 14 page:"],
     "RAFT|DBLIMIT": ["14", "14 0"],
+    # No single variation has both the right number and a fence.
+    "RAFT|MOVESET": ["9 0 0 m m"],
     "RAFT|CONFIG": ["SET notify-keyspace-events A", "RESET notify-keyspace-events"],
     "RAFT|BACKUP": ["READ 0 0", "LOG 0", "ENCRYPTED", "DONE ARCHIVE 1"],
     "RAFT|AFTER": ["1/1"],

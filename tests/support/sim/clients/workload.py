@@ -98,6 +98,7 @@ _RETURN_WEIGHTS = (12, 12)
 # Client timeouts to choose from; the product replies within 4 s.
 PATIENCE_MS = (400, 1500, 6000)
 LEADER_WAIT_MS = 2000
+_FROZEN_MS_MAX = 6000
 # Log time is rounded to milliseconds.
 _ROUNDING_MS = 2
 
@@ -243,7 +244,9 @@ class Workload:
         if node.life != attempt.life or not node.alive:
             return
         if node.is_frozen:
-            self._world.after(node.frozen_for_ms + 0.1, lambda: self._arrive(attempt))
+            # Healing may end a stall that was to outlast the wait for the last answers.
+            wait_ms = min(node.frozen_for_ms, _FROZEN_MS_MAX) + 0.1
+            self._world.after(wait_ms, lambda: self._arrive(attempt))
             return
         waits = self._world.now_ms < attempt.sent_ms + LEADER_WAIT_MS
         if not node.replica.has_leader and waits:
