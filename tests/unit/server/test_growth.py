@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 # They are measured only as far as their refusal.
 REFUSED = {
     *("OBJECT|FREQ", "SCRIPT|KILL", "FUNCTION|KILL", "CLIENT|CACHING", "ACL|LOAD"),
-    *("RAFT|MEMBER", "RAFT|TRANSFER", "RAFT|KILL"),
+    *("RAFT|MEMBER", "RAFT|TRANSFER", "RAFT|KILL", "RAFT|MOVER"),
 }
 SAMPLE = (
     r"many arguments: (ACL SETUSER other <[~&]|COMMAND GETKEYSANDFLAGS DEL|SUBSCRIBE)"
