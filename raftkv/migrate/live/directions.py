@@ -371,7 +371,8 @@ class Outward(Direction):
     def take_over(self, state: State) -> State:
         if state.is_under_way:
             # A Redis that has restarted behind its fence may have lost keys, and took no writes.
-            is_lost = state.notes.run_id != self._run_id and self._control.is_fenced()
+            is_unopened = state.route == HOLD and self._control.is_fenced()
+            is_lost = is_unopened and state.notes.run_id != self._run_id
             return self._claim(state, **{"phase": "switching"} if is_lost else {})
         if state.fenced & self._mask:
             raise RaftKvError("these databases have moved out of the cluster, so their data is old")

@@ -25,7 +25,7 @@ def request_switch(record: Record, pause_s_max: float, *, is_unfenced: bool) -> 
 
     Raises:
         RaftKvError: Nothing has changed.
-        IndefiniteError: The mover has stopped in the middle of the switch.
+        IndefiniteError: The mover has stopped during the switch, or the cluster does not answer.
     """
     request = Request(1 + secrets.randbits(52), pause_s_max, is_unfenced)
 
@@ -50,7 +50,10 @@ def request_switch(record: Record, pause_s_max: float, *, is_unfenced: bool) -> 
                 break  # Only the replicas of Redis are left.
             _give_up(record, state)
         time.sleep(_POLL_S)
-        state = record.read()
+        try:
+            state = record.read()
+        except RaftKvError as error:
+            raise IndefiniteError(f"{error}; the mover may still switch: see its output") from None
     if state.notes.phase != "switched":
         answer = state.notes.answer or Answer(0)
         refusal = answer.refusal if answer.id == request.id else "the move has ended"

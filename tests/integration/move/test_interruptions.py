@@ -215,6 +215,7 @@ def test_the_copy_begins_again_if_changes_may_have_been_missed(cluster, redis, c
             source("MSET", f"after:{number}", 1, f"more:{number}", 1)
             source("DEL", number * 2)
         follower.wait_for("ready", times=len(faults) + 1)
+        assert b'"phase":"following"' in cluster.wait_for_leader().call("RAFT", "MOVESTATE")[-1]
         commands.switch()
 
     with Wire(redis.address) as theirs, Wire(cluster.wait_for_leader().client) as ours:
