@@ -74,7 +74,7 @@ export class Channel {
     private readonly url: string,
     private readonly credentials: Credentials | null,
     private readonly changed: () => void,
-    private readonly database = 0,
+    readonly database = 0,
   ) {
     this.connect();
   }
