@@ -96,6 +96,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         archive_lag_s: The same for the end of the archive.
         files_checked_ms: Wall clock time of the last check of all files.
         file_repairs: Files repaired since the node started.
+        sync_ms: -1 from a node that does not report it.
         election_timeout_ms: The node's minimum election timeout.
         disk_used_bytes: Size of the data directory; 0 while unknown.
         disk_free_bytes: Free space on its file system; 0 while unknown.
@@ -144,6 +145,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     archive_lag_s: int = -1
     files_checked_ms: int = 0
     file_repairs: int = 0
+    sync_ms: int = -1
+    upgrade_waits_for: list[str] = []
     election_timeout_ms: int = 0
     peers: list[PeerReport] = []
     members: list[MemberReport] = []
@@ -242,6 +245,8 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         archive_lag_s=status.archive_lag_ms // 1000,
         files_checked_ms=status.files.checked_ms,
         file_repairs=status.files.repairs,
+        sync_ms=status.sync_ms,
+        upgrade_waits_for=list(status.upgrade_waits_for),
         election_timeout_ms=extras.election_timeout_ms,
         peers=peers,
         members=[
