@@ -44,6 +44,12 @@ class StoreStatus:
         )
 
     @property
+    def fenced_databases(self) -> tuple[int, ...]:
+        """The databases that a live move has fenced."""
+        fenced = self._keyspace.system.move.fenced
+        return tuple(db for db in range(fenced.bit_length()) if fenced >> db & 1)
+
+    @property
     def average_ttl_ms(self) -> int:
         """Estimated average TTL of the keys that have one."""
         return self._keyspace.average_ttl_ms()

@@ -84,6 +84,7 @@ def build_status(
         dataset_bytes=store.dataset.used,
         dataset_bytes_max=store.dataset.maxmemory,
         databases=store.status.databases,
+        fenced_databases=store.status.fenced_databases,
         capacity_bytes=store.dataset.capacity,
         node_capacity_bytes=memory.capacity_bytes,
         caches=caches.statuses(),

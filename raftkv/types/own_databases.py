@@ -5,10 +5,11 @@ Such a user sees the totals of the cluster, and no name or figure of another dat
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any, Final
 
-from raftkv.types.status import Status
+from raftkv.types.status import Status, fence_text
 
 # The databases in which a user may access keys; None for all of them.
 type Databases = frozenset[int] | None
@@ -25,6 +26,7 @@ def status_within(status: Status, databases: Databases) -> Status:
         name: tuple(one for one in getattr(status, name) if one.db in databases)
         for name in _BY_DATABASE
     }
+    fields["fenced_databases"] = tuple(db for db in status.fenced_databases if db in databases)
     if 0 not in databases:
         fields["search_indexes"] = ()
     fields |= {f"{kind}_warning": "" for kind in _hidden(databases)}
@@ -41,8 +43,12 @@ def report_within(report: dict[str, Any], databases: frozenset[int]) -> dict[str
         fields |= {"search_indexes": [], "search_index_count": 0}
     # That text covers all databases. The page finds the same from their figures.
     hidden = (*_hidden(databases), "database_limit")
-    warnings = report.get("warnings", {})
-    fields["warnings"] = {kind: text for kind, text in warnings.items() if kind not in hidden}
+    warnings = dict(report.get("warnings", {}))
+    fenced = map(int, re.findall(r"\d+", warnings.get("fence", "")))
+    warnings["fence"] = fence_text([db for db in fenced if db in databases])
+    fields["warnings"] = {
+        kind: text for kind, text in warnings.items() if text and kind not in hidden
+    }
     return {name: fields.get(name, value) for name, value in report.items()}
 
 

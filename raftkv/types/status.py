@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from raftkv.types.cluster import Configuration, Index, Member, MemberRole, NodeId, Role, Term
@@ -52,6 +53,18 @@ def duration_text(seconds: int) -> str:
     parts = [*zip(counts, ("d", "h", "min", "s"), strict=True)]
     first = next((position for position, count in enumerate(counts) if count), 0)
     return " ".join(f"{count} {unit}" for count, unit in parts[first : first + 2] if count) or "0 s"
+
+
+def fence_text(databases: Sequence[int]) -> str:
+    """Return the warning about fenced databases, if there are any. It has no other numbers."""
+    if not databases:
+        return ""
+    named = f"{'the databases' if databases[1:] else 'database'} {', '.join(map(str, databases))}"
+    return (
+        f"writes to {named} are refused, because a live move leaves them to Redis: end a move into "
+        "the cluster with `raftkv switch` or `raftkv import URL --cancel`. After a move back, "
+        "write to Redis, or lift the fence with RAFT MOVESET, as the guide to migration shows"
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -187,6 +200,7 @@ class Status:
         dataset_bytes: Accounted size of all keys; see `kv.state.memory.memory_accounting`.
         dataset_bytes_max: The effective `maxmemory`; 0 for no limit.
         databases: Those with keys or a limit, in order; their sizes add up to `dataset_bytes`.
+        fenced_databases: Those that refuse writes during or after a live move.
         capacity_bytes: The dataset size that the leader and a quorum have memory for; 0 while the
             dataset is far from it.
         node_capacity_bytes: The size that this node has memory for; 0 if it does not measure.
@@ -265,6 +279,7 @@ class Status:
     dataset_bytes: int = 0
     dataset_bytes_max: int = 0
     databases: tuple[DatabaseStatus, ...] = ()
+    fenced_databases: tuple[int, ...] = ()
     leases: int = 0
     level: int = 0
     clock_error_ms: int = 0
@@ -421,6 +436,11 @@ class Status:
         )
 
     @property
+    def fence_warning(self) -> str:
+        """A warning with advice while a live move has fenced a database; otherwise empty."""
+        return fence_text(self.fenced_databases)
+
+    @property
     def majority_warning(self) -> str:
         """A warning if this node follows no leader and reaches too few voters; otherwise empty."""
         if self.leader_id not in (None, self.node_id) or self.waits_to_be_added:
@@ -482,6 +502,7 @@ class Status:
             "search": self.search_warning,
             "script": self.script_warning,
             "budget": self.budget_warning,
+            "fence": self.fence_warning,
         }
 
     @property

@@ -182,6 +182,7 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
         "raft_database_limit_warning": status.database_limit_warning,
         "raft_script_warning": status.script_warning,
         "raft_budget_warning": status.budget_warning,
+        "raft_fence_warning": status.fence_warning,
     }
 
 

@@ -366,6 +366,7 @@ class FakeReplica:
             dataset_bytes=store.dataset.used,
             dataset_bytes_max=store.dataset.maxmemory,
             databases=store.status.databases,
+            fenced_databases=store.status.fenced_databases,
             disk_full=False,
             budget_warning=self.warnings.text("budget"),
             password_warning=self.warnings.text("password"),

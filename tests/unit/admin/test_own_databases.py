@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftkv.types.own_databases import report_within
 from tests.support.observe.statuses import LEADER, NEIGHBOUR, TWO_APPLICATIONS
 from tests.support.server.admin_port import hear, run
 from tests.support.server.harness import Node
@@ -88,3 +89,12 @@ def test_an_open_page_follows_a_change_of_databases(node):
         assert [one["name"] for one in view["nodes"]["n2"]["search_indexes"]] == ["their-index"]
 
     run(node, scenario)
+
+
+@pytest.mark.parametrize(("fenced", "own"), [((), ()), ((5, 13), ()), ((3, 5), (3,))])
+def test_a_change_of_the_warnings_names_only_its_own_fenced_databases(fenced, own):
+    def change(databases):
+        warning = replace(LEADER, fenced_databases=databases).fence_warning
+        return {"warnings": {"fence": warning} if databases else {}}
+
+    assert report_within(change(fenced), frozenset({3})) == change(own)

@@ -84,3 +84,17 @@ def test_the_hot_keys_are_those_of_its_databases(cluster):
 def test_the_limit_of_a_neighbour_is_neither_read_nor_set(cluster):
     replies = shop(cluster).all("RAFT DBLIMIT 5", "RAFT DBLIMIT 5 1000", "RAFT DBLIMIT 3")
     assert replies == [DATABASE_DENIED, DATABASE_DENIED, 0]
+
+
+@pytest.mark.parametrize(
+    ("fenced", "own", "whole"),
+    [(1 << 5, b"", b"database 5"), (1 << 3 | 1 << 5, b"database 3", b"the databases 3, 5")],
+)
+def test_the_warning_about_a_fence_names_only_its_databases(cluster, fenced, own, whole):
+    def named_to(client):
+        reply = client.ask("RAFT STATUS")
+        warning = reply[reply.index(b"raft_fence_warning") + 1]
+        return warning.removeprefix(b"writes to ").partition(b" are refused")[0]
+
+    admin = LineClient(cluster, f"RAFT MOVESET 0 0 {fenced} a b")
+    assert (named_to(shop(cluster)), named_to(admin)) == (own, whole)
