@@ -230,7 +230,8 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     "raftkv_warning": (
         "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
         "peer, clock, backup, archive, settings, restore, pin, voters, lag, fitness, lua, damage, "
-        "slow_disk, search, script, budget, database_limit, old_copy, fence, certificate or password",
+        "slow_disk, search, script, budget, database_limit, old_copy, fence, certificate or "
+        "password",
         ("kind",),
     ),
 }
