@@ -50,6 +50,9 @@ def build_status(
     # On a new disk, there is no estimate until the next write.
     present_ms = context.time_keeper.present_ms() or clock.wall_ms() - store.wall_offset_ms
     leader_commit_index = cluster.corruption_check.commit_index_of(core.leader_id)
+    if cluster.catch_up.is_behind and core.leader_id is not None:
+        # On a slow link, the leader's reports are as late as its entries.
+        leader_commit_index = max(leader_commit_index, cluster.catch_up.commit_index)
     waits_to_be_added = cluster.membership.waits_to_be_added
     log, times, version = core.log, store.backup_times.reported(), store.cluster_version
     expects_backup, expects_archive = map(bool, store.backup_times)

@@ -75,6 +75,11 @@ class CatchUp:
         self._leader_applied = Timeline()
         self._keeps_up = False
 
+    @property
+    def commit_index(self) -> int:
+        """The highest commit index that this node or any peer has named."""
+        return self._committed.last_index
+
     def lag_ms(self, applied_index: int, now_ms: int) -> int:
         """Return for how long the entry after `applied_index` is known to be committed."""
         return self._committed.lag_ms(applied_index, now_ms)
