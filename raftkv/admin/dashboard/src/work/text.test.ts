@@ -1,5 +1,6 @@
 import { describe, expect, it } from "vitest";
 
+import { parseLine } from "./commandLine";
 import {
   binaryOf,
   bytesOf,
@@ -8,6 +9,7 @@ import {
   indented,
   isEditable,
   lineEndOf,
+  nameOf,
   printableJson,
   readable,
   show,
@@ -85,5 +87,17 @@ describe("bytes", () => {
     expect(dump(EVERY_BYTE.subarray(60, 78)).split("\n")[1]).toBe(
       `000010  4c 4d${" ".repeat(42)}  LM`,
     );
+  });
+});
+
+describe("a name", () => {
+  it.each(["user:7", "a b", "App\\Models", "é漢😀", 'a"b', "\\xff"])("is shown as it is: %s", (name) => {
+    expect(nameOf(utf8(name))).toBe(name);
+  });
+
+  const odd = ["", " ", "a b ", " a", "a  b", "a\u00a0b", "a\tb", "a\n", "\ufeffa", "a\u200b", "e\u0301", '"a"', "\\ "];
+  it.each([...odd.map(utf8), EVERY_BYTE])("is quoted for the console if it could be misread", (name) => {
+    expect(nameOf(name)).toMatch(/^"(?!.*  )[ -~]*"$/);
+    expect(parseLine(nameOf(name))).toEqual([name]);
   });
 });

@@ -2,11 +2,13 @@
 
 import type { Reply } from "./resp";
 
-const STRICT = new TextDecoder("utf-8", { fatal: true });
+const STRICT = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const ENCODER = new TextEncoder();
 // Control characters other than tab and line endings, and bidirectional overrides.
 const UNREADABLE =
   /[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f-\u009f\u202a-\u202e\u2066-\u2069]/;
+// Characters that are invisible in a name, or look like a single space.
+const UNSEEN = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]|(?<= ) /u;
 // Indenting a deeply nested text multiplies its length.
 const INDENTED_LENGTH_MAX = 1_000_000;
 
@@ -102,6 +104,18 @@ export function isEditable(bytes: Uint8Array): boolean {
 /** Return bytes as text; escape binary bytes in the console's syntax: `\xff`. */
 export function show(bytes: Uint8Array): string {
   return readable(bytes) ?? escaped(bytes);
+}
+
+/** Return a name as no other name is shown: in the console's quotes if it could be misread. */
+export function nameOf(bytes: Uint8Array): string {
+  const text = readable(bytes);
+  // An accent may be a character of its own, or part of its letter.
+  const isText = text !== null && text === text.normalize();
+  if (isText && !UNSEEN.test(text) && !/^$|^[ "]| $/.test(text)) return text;
+  const inner = (isText ? text.replaceAll("\\", "\\x5c") : escaped(bytes))
+    .replace(new RegExp(UNSEEN, "gu"), (sign) => [...utf8(sign)].map((byte) => `\\x${hex(byte)}`).join(""))
+    .replaceAll('"', '\\"');
+  return `"${inner}"`;
 }
 
 function escaped(bytes: Uint8Array): string {
