@@ -131,6 +131,9 @@ class ManualFaults:
         why = (is_leader and fault.why_leader) or fault.why
         self._narrator.report_event("hurt", fault.inject_text.format(who=who))
         self._hold((kind, name), fault.hold(self._cluster, node))
+        if kind == "kill" and ("freeze", name) in self._active:
+            # The freeze ended with the process.
+            self._release(("freeze", name))
         self._narrator.explain(why or self._explain_availability())
         if kind == "disk":
             self._fill_logs()

@@ -68,6 +68,14 @@ def test_a_kill_is_reported_with_the_former_role_of_the_node(
     assert cluster.nodes[0].is_running
 
 
+def test_a_kill_ends_a_freeze(cluster: Any, manual_faults: ManualFaults) -> None:
+    manual_faults.inject("freeze", "n1")
+    manual_faults.inject("kill", "n1")
+    assert manual_faults.held == [("kill", "n1")]
+    manual_faults.revert("kill", "n1")
+    assert cluster.nodes[0].can_respond()
+
+
 def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, manual_faults: ManualFaults) -> None:
     manual_faults.inject("slow", "n1")
     manual_faults.inject("slow", "n2")
