@@ -1,6 +1,6 @@
 // Replays a saved run: the lab's page at the time selected with the slider.
 
-import { useEffect, useState } from "react";
+import { useEffect, useMemo, useState } from "react";
 
 import { LabFrame } from "./LabApp";
 import { elapsed } from "./Panels";
@@ -9,7 +9,7 @@ import type { LabLive } from "./state";
 
 export function ReplayApp({ replay }: { replay: Replay }) {
   const { begin_ms, end_ms } = replay;
-  const marks = replay.marks();
+  const marks = useMemo(() => replay.marks(), [replay]);
   const [at_ms, go] = useState(marks[0]?.at_ms ?? begin_ms);
   const [isPlaying, play] = useState(false);
   const isOver = at_ms >= end_ms;
@@ -30,8 +30,9 @@ export function ReplayApp({ replay }: { replay: Replay }) {
   const time = `${elapsed(at_ms - begin_ms)} of ${elapsed(end_ms - begin_ms)}`;
   const next = marks.find((one) => one.at_ms > at_ms);
   const before = marks.findLast((one) => one.at_ms < at_ms);
+  const jump = (event_ms: number) => go(replay.showing(event_ms));
   return (
-    <LabFrame live={withoutPages(replay.at(at_ms))} source="replay" act={null} jump={go}>
+    <LabFrame live={withoutPages(replay.at(at_ms))} source="replay" act={null} jump={jump}>
       <section className="player" aria-label="Playback">
         <button
           type="button"
@@ -62,7 +63,7 @@ export function ReplayApp({ replay }: { replay: Replay }) {
           />
           <svg viewBox="0 0 100 4" preserveAspectRatio="none" aria-hidden="true">
             {marks.map((one) => (
-              <rect key={one.at_ms} data-kind={one.kind} x={share(one.at_ms) - 0.3} width="0.6" height="4" />
+              <rect key={one.number} data-kind={one.kind} x={share(one.at_ms) - 0.3} width="0.6" height="4" />
             ))}
           </svg>
         </div>

@@ -128,6 +128,11 @@ describe("a saved run", () => {
     expect(replay.at(0).lab.acknowledged).toBe(0);
   });
 
+  it("marks the moments that show each event, which is sent after it happened", () => {
+    const replay = new Replay([labMessage({}, [], 900), labMessage({}, [sentence(1, "cut")], 1150)]);
+    expect(replay.marks().map((one) => replay.at(one.at_ms).lab.story.length)).toEqual([1]);
+  });
+
   it("can be gone through to its last message, in whole steps", () => {
     const times = [1000, 1250, 1507];
     const replay = new Replay(

@@ -45,10 +45,15 @@ export class Replay {
     return live;
   }
 
-  /** Return the times of faults, recoveries, elections and checks. */
-  marks(): { at_ms: number; kind: string }[] {
-    const { lab } = this.at(this.end_ms);
-    return lab.story.filter((one) => MARKED.has(one.kind));
+  /** Return the first moment at which the page showed an event: that of the next message. */
+  showing(event_ms: number): number {
+    return this.messages[this.countUntil(event_ms)]?.at_ms ?? this.end_ms;
+  }
+
+  /** Return the moments that show faults, recoveries, elections and checks. */
+  marks(): { number: number; at_ms: number; kind: string }[] {
+    const { story } = this.at(this.end_ms).lab;
+    return story.filter((one) => MARKED.has(one.kind)).map((one) => ({ ...one, at_ms: this.showing(one.at_ms) }));
   }
 
   private countUntil(at_ms: number): number {
@@ -63,4 +68,4 @@ export class Replay {
   }
 }
 
-const MARKED = new Set(["hurt", "heal", "leader", "kept", "broken"]);
+const MARKED = new Set(["hurt", "heal", "flow", "leader", "kept", "broken"]);
