@@ -82,16 +82,55 @@ def test_a_cut_link_is_explained_checked_and_replayed_from_the_saved_run(
     page.get_by_role("heading", name="All checks passed").wait_for()
     slider.press("Home")
     page.get_by_role("heading", name="All checks passed").wait_for(state="detached")
+    check_that_each_jump_shows_its_event(page)
     goes_on = page.get_by_role("heading", name=f"The cluster is available without {leader}")
-    for _ in range(20):
+    for _ in range(100):
         if goes_on.count():
             break
-        page.get_by_role("button", name="Next event").click()
+        slider.press("ArrowLeft")
     goes_on.wait_for()
     page.get_by_role("button", name="Play").click()
     page.get_by_role("heading", name="All is well").wait_for()
     # There is no cluster to break any more.
     assert not page.get_by_role("button", name=re.compile("^(Cut|Kill)")).count()
+
+
+def check_that_each_jump_shows_its_event(page: Page) -> None:
+    """In a replay that ends with passed checks, step through the events and click their times."""
+    following = page.get_by_role("button", name="Next event")
+    while following.get_attribute("aria-disabled") == "false":
+        following.press("Enter")
+    assert page.get_by_role("heading", name="All checks passed").count()
+    for text in ("checks passed", "All manual faults are reverted"):
+        event = page.get_by_role("log").get_by_role("listitem").filter(has_text=text)
+        shown = event.count()
+        event.first.get_by_role("button").click()
+        assert event.count() == shown
+
+
+def test_the_reconnection_is_the_last_event_of_a_partition(lab_page: Page, page: Page) -> None:
+    node = next(name for name in ("n1", "n2", "n3") if name != leader_of(page))
+    for cable in cables_of(page, node):
+        cable.click()
+    page.get_by_role("link", name="Timeline").press("Enter")
+    links = page.get_by_role("listitem").filter(has_text=re.compile("lost|connected"))
+    links.first.get_by_text(re.compile("lost")).wait_for()
+    page.get_by_role("link", name="Lab", exact=True).press("Enter")
+    page.get_by_role("button", name="Revert all faults").click()
+    headline(page, "All is well")
+    page.get_by_role("link", name="Timeline").press("Enter")
+    assert "connected" in links.first.inner_text()
+
+
+def test_a_frozen_node_that_is_killed_is_no_longer_frozen(lab_page: Page, page: Page) -> None:
+    node = next(name for name in ("n1", "n2", "n3") if name != leader_of(page))
+    freeze, kill = (page.get_by_role("button", name=f"{one}: {node}") for one in ("Freeze", "Kill"))
+    for button in (freeze, kill):
+        button.press("Enter")
+        button.and_(page.locator("[aria-pressed=true]")).wait_for()
+    kill.click()
+    headline(page, "All is well")
+    assert freeze.get_attribute("aria-pressed") == "false"
 
 
 def test_a_cable_is_torn_by_pulling_at_it(lab_page: Page, page: Page) -> None:

@@ -30,6 +30,11 @@ export function duration(ms: number): string {
   return `${plural(Math.floor(hours / 24), "day")} ${hours % 24} h`;
 }
 
+/** Format a duration in milliseconds, or in seconds from ten of them up. */
+export function exactDuration(ms: number): string {
+  return ms < 10_000 ? `${count(ms)} ms` : `${count(ms / 1000)} s`;
+}
+
 /** Format the local time to the second, with the date unless it is today. */
 export function clock(atMs: number, nowMs: number = Date.now()): string {
   const at = new Date(atMs);

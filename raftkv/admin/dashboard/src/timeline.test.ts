@@ -94,6 +94,19 @@ describe("what several nodes notice", () => {
     ]);
   });
 
+  it("ends with the reconnection, although links were replaced or lost on the way", () => {
+    const up = (at_ms: number) => event("n1", at_ms, "peer_link_up", { node: "n2" });
+    const down = (at_ms: number, reason: string) => event("n1", at_ms, "peer_link_down", { node: "n2", reason });
+    const connected = "n1 and n2 are connected";
+    expect(texts(up(1), down(2, "replaced by a newer link of the same process"), up(3))).toEqual([connected]);
+    expect(texts(up(1), down(2, "connection lost"), up(3))).toEqual([connected, "n1 lost contact with n2", connected]);
+  });
+
+  it("keeps the order of a state that comes and goes", () => {
+    const names = ["majority_lost", "majority_restored", "majority_lost"];
+    expect(texts(...names.map((name, place) => event("n1", place, name)))[0]).toBe("n1 could not reach a majority");
+  });
+
   it("is no news from a node that learns of it late, until it happens again", () => {
     const member = { member: "n4" };
     expect(

@@ -2,7 +2,7 @@
 // nodes report is shown once. Pure.
 
 import type { Cluster, ClusterEvent, Node } from "./cluster";
-import { bytes, count, list, plural } from "./format";
+import { bytes, count, exactDuration, list, plural } from "./format";
 
 export type Kind = "election" | "node" | "member" | "snapshot" | "fault";
 
@@ -33,11 +33,7 @@ export function reasonFor(cluster: Cluster, election: ClusterEvent): string {
   // Only a transfer elects within the voters' promise, which is at least this long.
   const promiseMs = Math.min(300, Math.floor(timeoutMs / 3));
   if (silentMs < promiseMs) return `${before} transferred leadership to it`;
-  return `${before} had been silent for ${silence(silentMs)}`;
-}
-
-function silence(ms: number): string {
-  return ms < 10_000 ? `${count(ms)} ms` : `${count(ms / 1000)} s`;
+  return `${before} had been silent for ${exactDuration(silentMs)}`;
 }
 
 /** Return the event in which a node says that it became the leader of its term. */
@@ -56,7 +52,7 @@ export function electionOf(cluster: Cluster, leader: Node): ClusterEvent | null 
 export function timeline(cluster: Cluster): Sentence[] {
   const electionIds = electedTerms(cluster.events);
   const sentences: Sentence[] = [];
-  for (const group of groups(cluster.events)) {
+  for (const group of groups(withoutReplacedLinks(cluster.events))) {
     const first = group[0];
     if (first === undefined) continue;
     const sentence =
@@ -70,22 +66,45 @@ export function timeline(cluster: Cluster): Sentence[] {
 
 type Description = [kind: Kind, text: string] | null;
 
+/** Leave out a link that was replaced by a newer one: the two nodes stayed connected. */
+function withoutReplacedLinks(events: ClusterEvent[]): ClusterEvent[] {
+  const replaced = new Set<string>();
+  return events.filter((event) => {
+    if (event.name === "peer_link_up") return !replaced.delete(topicOf(event));
+    if (event.name !== "peer_link_down") return true;
+    replaced.delete(topicOf(event));
+    if (!String(event.fields.reason).startsWith("replaced by a newer link")) return true;
+    replaced.add(topicOf(event));
+    return false;
+  });
+}
+
+/** Return what a node's event is about, such as its link to one peer, or its majority. */
+function topicOf({ node, name, fields }: ClusterEvent): string {
+  return `${node} ${name.split("_")[0]} ${fields.node}`;
+}
+
 /** Group the reports of the same event, ordered by the first report of each group. */
 function groups(events: ClusterEvent[]): ClusterEvent[][] {
   const found: ClusterEvent[][] = [];
   const open = new Map<string, ClusterEvent[]>();
+  const latest = new Map<string, ClusterEvent[]>();
   for (const event of events) {
     const subject = subjectOf(event);
     const group = subject === null ? undefined : open.get(subject);
     const since = group?.[0]?.at_ms ?? 0;
     // Membership changes are lasting: a node that applies one late reports no new event.
     const isLasting = event.name.startsWith("member_");
-    if (group !== undefined && (isLasting || event.at_ms - since <= TOGETHER_MS)) {
+    // A node's events on one topic keep their order, so that its last word is shown last.
+    const isInOrder = () => found.lastIndexOf(group ?? []) > found.lastIndexOf(latest.get(topicOf(event)) ?? []);
+    if (group !== undefined && (isLasting || (event.at_ms - since <= TOGETHER_MS && isInOrder()))) {
       group.push(event);
+      latest.set(topicOf(event), group);
       continue;
     }
     const fresh = [event];
     found.push(fresh);
+    latest.set(topicOf(event), fresh);
     if (subject === null) continue;
     open.set(subject, fresh);
     if (isLasting) {
@@ -231,14 +250,14 @@ function describe(group: ClusterEvent[], event: ClusterEvent): Description {
       return ["fault", `${node} found that its data directory is an old copy, and stopped voting`];
     case "clock_stepped": {
       const by = Number(fields.by_ms);
-      return ["node", `${nodes} followed the clocks ${silence(Math.abs(by))} ${by < 0 ? "back" : "forward"}`];
+      return ["node", `${nodes} followed the clocks ${exactDuration(Math.abs(by))} ${by < 0 ? "back" : "forward"}`];
     }
     case "wal_tail_dropped":
       return ["node", `${node} truncated an incomplete write at the end of its log, as after a power loss`];
     case "clock_error":
       return [
         "fault",
-        `The clock of ${node} is ${silence(Math.abs(Number(fields.error_ms)))} off the cluster's time`,
+        `The clock of ${node} is ${exactDuration(Math.abs(Number(fields.error_ms)))} off the cluster's time`,
       ];
     case "clients_refused":
       return ["fault", `${node} rejected connections: its limit is ${plural(Number(fields.places), "client")}`];
