@@ -3,22 +3,23 @@
 import { useState } from "react";
 
 import { type Cluster, type Node, isAlive, leaderOf, memberRoleOf, membersOf } from "../cluster";
-import { survival } from "../health";
+import { plural } from "../format";
 import type { Credentials } from "../login";
 import { ActionButton } from "./ActionButton";
 import { Channel, Failure } from "./channel";
-import type { Plan } from "./Confirm";
 import { urlOf } from "./hooks";
+import type { Offer } from "./offer";
 import { relay } from "./relay";
 import type { Argument, Reply } from "./resp";
 import type { DenialReason } from "./permissions";
+import { textOf } from "./text";
 
 interface Props {
   cluster: Cluster;
   address: string;
   credentials: Credentials | null;
   barred: DenialReason;
-  plan(plan: Plan): void;
+  plan(plan: Offer): void;
 }
 
 const JOINS_AS: Record<string, string> = {
@@ -27,10 +28,31 @@ const JOINS_AS: Record<string, string> = {
   witness: "It joins as a witness, which holds no data and votes once it has caught up.",
 };
 
+const CHANGED = "the cluster has changed since this dialog opened. Cancel, and look again";
+
+/** Return what the dialogs rest on: the leader, the members, and which of them respond. */
+function basisOf(cluster: Cluster): string {
+  const members = membersOf(cluster).map(({ id, client, role }) => [id, client, role, responds(cluster, id)]);
+  return JSON.stringify([leaderOf(cluster)?.id, members]);
+}
+
+function responds(cluster: Cluster, id: string): boolean {
+  return cluster.nodes.some((node) => node.id === id && isAlive(node));
+}
+
+/** Describe the majority that remains without a member. */
+function majorityWithout(cluster: Cluster, id: string): string {
+  const voters = membersOf(cluster).filter((member) => member.voter && member.id !== id);
+  const needed = Math.floor(voters.length / 2) + 1;
+  const up = voters.filter((member) => responds(cluster, member.id)).length;
+  const need = `Writes will need ${needed} of ${plural(voters.length, "voter")}`;
+  if (up < needed) return `${need}, but only ${up} of them ${up === 1 ? "responds" : "respond"}.`;
+  return up === needed ? `${need}. One more failure would stop all writes.` : `${need}.`;
+}
+
 export function Members({ cluster, address, credentials, barred, plan }: Props) {
   const leader = leaderOf(cluster);
   const members = membersOf(cluster);
-  const voters = members.filter((member) => member.voter);
   const byId = new Map(cluster.nodes.map((node) => [node.id, node]));
 
   // Each action has its own connection, so that a slow one does not hold up the view.
@@ -50,53 +72,55 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
       relay(channel, node.id, args, (error) => (node.page ? direct(node.page) : Promise.reject(error))),
     );
   };
-  const transfer = (id: string): Plan => ({
+  const objection = (now: Cluster) => (basisOf(now) === basisOf(cluster) ? "" : CHANGED);
+  const transfer = (id: string): Offer => ({
     title: `Transfer leadership to ${id}?`,
     meaning: `${leader?.id ?? "The leader"} transfers leadership to ${id}. Writes pause, usually for a few milliseconds; none is lost.`,
     action: "Transfer",
-    done: `Leadership transfer to ${id} was requested.`,
-    run: () => sendTo(leader, "RAFT", "TRANSFER", id),
+    done: `${id} is now the leader.`,
+    objection,
+    run: async () => {
+      const elected = textOf(await sendTo(leader, "RAFT", "TRANSFER", id));
+      if (elected !== id) throw new Failure("refused", `${elected} became the leader instead`);
+    },
   });
-  const snapshot = (id: string): Plan => ({
+  const snapshot = (id: string): Offer => ({
     title: `Take a snapshot on ${id}?`,
     meaning: `${id} writes a snapshot to disk, then compacts its log. It keeps serving clients meanwhile.`,
     action: "Take the snapshot",
     done: `${id} has taken a snapshot.`,
     run: () => sendTo(byId.get(id), "RAFT", "SNAPSHOT"),
   });
-  const promote = (id: string): Plan => ({
+  const promote = (id: string): Offer => ({
     title: `Promote ${id} to voter?`,
     meaning: `${id} will count toward the quorum for elections and writes. It must have caught up.`,
     action: `Promote ${id}`,
     done: `${id} is now a voter.`,
+    objection,
     run: () => sendTo(leader, "RAFT", "MEMBER", "PROMOTE", id),
   });
-  const remove = (id: string, isVoter: boolean): Plan => {
-    const left = voters.length - (isVoter ? 1 : 0);
-    const spare = left - Math.floor(left / 2) - 1;
-    return {
-      title: `Remove ${id} from the cluster?`,
-      meaning: (
-        <>
-          Its process exits, and its data directory must be deleted before it can rejoin.{" "}
-          {id === leader?.id && "It is the leader, so it transfers leadership first. "}
-          The others keep all data. {survival(spare, left)}
-        </>
-      ),
-      action: `Remove ${id}`,
-      isDestructive: true,
-      done: `${id} was removed.`,
-      run: () => sendTo(leader, "RAFT", "MEMBER", "REMOVE", id),
-    };
-  };
+  const remove = (id: string): Offer => ({
+    title: `Remove ${id} from the cluster?`,
+    meaning: (
+      <>
+        Its process exits, and its data directory must be deleted before it can rejoin.{" "}
+        {id === leader?.id && "It is the leader, so it transfers leadership first. "}
+        The others keep all data. {majorityWithout(cluster, id)}
+      </>
+    ),
+    action: `Remove ${id}`,
+    isDestructive: true,
+    done: `${id} was removed.`,
+    objection,
+    run: () => sendTo(leader, "RAFT", "MEMBER", "REMOVE", id),
+  });
   return (
     <section className="card" aria-labelledby="members">
       <h2 id="members">Members</h2>
       <table className="members">
         <tbody>
-          {members.map(({ id, client, voter }) => {
-            const node = byId.get(id);
-            const works = node !== undefined && isAlive(node);
+          {members.map(({ id, client }) => {
+            const works = responds(cluster, id);
             const kind = memberRoleOf(cluster, id);
             const role = kind !== "voter" ? kind : id === leader?.id ? "leader" : "follower";
             return (
@@ -141,7 +165,7 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
                     <ActionButton
                       barred={barred("member")}
                       label={`Remove: ${id}`}
-                      act={() => plan(remove(id, voter))}
+                      act={() => plan(remove(id))}
                     >
                       Remove
                     </ActionButton>
@@ -163,6 +187,7 @@ export function Members({ cluster, address, credentials, barred, plan }: Props) 
             meaning: `${JOINS_AS[role]} The command "raftkv member config ${id}" then prints its config file.`,
             action: `Add ${id}`,
             done: `${id} was added.${role === "learner" ? " Promote it once it has caught up." : ""}`,
+            objection,
             run: () =>
               sendTo(leader, "RAFT", "MEMBER", "ADD", id, client, peer, ...(role === "learner" ? [] : [role])),
           })

@@ -6,10 +6,11 @@ import { type Cluster, type Node, isAlive } from "../cluster";
 import type { Credentials } from "../login";
 import { type Channel, Failure } from "./channel";
 import { Clients } from "./Clients";
-import { Confirm, type Plan } from "./Confirm";
+import { Confirm } from "./Confirm";
 import { useChannel } from "./hooks";
 import { Members } from "./Members";
 import { AclLog, SlowLog } from "./NodeLogs";
+import { type Offer, planOf } from "./offer";
 import { type DenialReason, usePermissions } from "./permissions";
 import { type Target, relay } from "./relay";
 
@@ -21,14 +22,14 @@ interface Props {
 }
 
 export function OperateView({ cluster, channel, address, credentials }: Props) {
-  const [plan, setPlan] = useState<Plan | null>(null);
+  const [plan, setPlan] = useState<Offer | null>(null);
   const [done, setDone] = useState("");
   const [chosen, choose] = useState("");
   const barred = usePermissions(channel);
   const reachable = cluster.nodes.filter(isAlive);
   const node =
     reachable.find((one) => one.id === chosen) ?? reachable.find((one) => one.id === cluster.via);
-  const offer = (next: Plan) => {
+  const offer = (next: Offer) => {
     setDone("");
     setPlan(next);
   };
@@ -59,7 +60,7 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
       </div>
       {node && (
         <Records
-          key={`${cluster.via} ${node.id}`}
+          key={`${cluster.via} ${node.id} ${node.started_ms}`}
           node={node}
           isHere={node.id === cluster.via}
           channel={channel}
@@ -70,7 +71,7 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
       )}
       {plan && (
         <Confirm
-          plan={plan}
+          plan={planOf(plan, cluster)}
           close={(result) => {
             setPlan(null);
             setDone(result);
@@ -88,7 +89,7 @@ interface RecordsProps {
   channel: Channel;
   credentials: Credentials | null;
   barred: DenialReason;
-  plan(plan: Plan): void;
+  plan(plan: Offer): void;
 }
 
 /** What one node knows of its clients. It is asked directly once relaying has failed. */
@@ -111,7 +112,7 @@ function Records({ node, isHere, channel, credentials, barred, plan }: RecordsPr
   };
   return (
     <div className="records">
-      <Clients target={target} barred={barred} plan={plan} />
+      <Clients target={target} started_ms={node.started_ms} barred={barred} plan={plan} />
       <SlowLog target={target} />
       <AclLog target={target} />
     </div>
