@@ -19,7 +19,8 @@ describe("the history", () => {
     history = record(history, at(3000, later));
     expect(history.points).toEqual([
       {
-        at_ms: 3000,
+        from_ms: 1000,
+        to_ms: 3000,
         operations: 150,
         p50_ms: 1,
         p99_ms: 100,
@@ -40,10 +41,20 @@ describe("the history", () => {
 
   it("shows a second in which nobody led, however short that was", () => {
     let history = record(NO_HISTORY, at(1000));
-    history = record(history, at(1250, { n1: { role: "follower" } }));
+    history = record(history, at(1250, { n1: { leader: "" }, n2: { leader: "" }, n3: { leader: "" } }));
     history = record(history, at(2000));
     history = record(history, at(3000));
     expect(history.points.map((one) => one.isLeaderless)).toEqual([true, false]);
+  });
+
+  it("shows an election that was over between two updates", () => {
+    const updates = [at(1000), at(2000), at(3000, { n1: { term: 5 } }), at(4000, { n1: { term: 5 } })];
+    expect(updates.reduce(record, NO_HISTORY).points.map((one) => one.isLeaderless)).toEqual([false, true, false]);
+  });
+
+  it("does not take an unreachable leader that others follow for an outage", () => {
+    const cut: Record<string, Partial<Node>> = { n1: { reach: "down" }, n2: { leader: "" } };
+    expect([at(1000), at(2000, cut)].reduce(record, NO_HISTORY).points[0]?.isLeaderless).toBe(false);
   });
 
   it("forgets what is too old", () => {

@@ -1,19 +1,25 @@
 // Chart data: one point per second, computed from the counters in the nodes' reports. Pure.
 // pastPoints.ts adds the time before the page was opened.
 
-import { type Cluster, type Node, isAlive, leaderNameOf, leaderOf } from "./cluster";
+import { type Cluster, type Node, isAlive, leaderOf } from "./cluster";
 
 export const TIMED = ["writes", "reads", "syncs"] as const;
 export const POINT_MS = 1000;
 export const SPAN_MS = 600_000;
+// Points that are further apart are not connected.
+export const JOINED_MS = 5000;
+
+export interface Period {
+  from_ms: number;
+  to_ms: number;
+}
 
 export interface Times {
   p50_ms: number | null;
   p99_ms: number | null;
 }
 
-export interface Point {
-  at_ms: number;
+export interface Point extends Period {
   /** Commands per second, summed over all nodes. */
   operations: number;
   /** p50 and p99 of the write latency; null without writes. */
@@ -47,6 +53,8 @@ export interface History {
   uncommitted: number;
   held: number;
   wasWithoutLeader: boolean;
+  /** The result of `ledTermOf` at the last update. */
+  term: number;
   /** Nodes that are missing from the points before `lackingUntil_ms`. */
   lacking: string[];
   lackingUntil_ms: number;
@@ -59,6 +67,7 @@ export const NO_HISTORY: History = {
   uncommitted: 0,
   held: 0,
   wasWithoutLeader: false,
+  term: 0,
   lacking: [],
   lackingUntil_ms: 0,
 };
@@ -66,19 +75,22 @@ export const NO_HISTORY: History = {
 /** Return the history after an update of the cluster. */
 export function record(history: History, cluster: Cluster): History {
   const leader = leaderOf(cluster);
-  const isLeaderless = leaderNameOf(cluster) === "";
+  const term = ledTermOf(cluster);
   const alive = cluster.nodes.filter(isAlive);
   const held = sum(alive.map((node) => node.numbers.connections_held ?? 0));
   const waiting = leader === null ? 0 : leader.last_index - leader.commit_index;
   const seen = {
     uncommitted: Math.max(history.uncommitted, waiting),
     held: Math.max(history.held, held),
-    wasWithoutLeader: history.wasWithoutLeader || isLeaderless,
+    // Each election raises the term, so even one between two updates is seen.
+    wasWithoutLeader: history.wasWithoutLeader || term === 0 || term > history.term,
+    term,
   };
+  const fresh = { at_ms: cluster.at_ms, uncommitted: 0, held: 0, wasWithoutLeader: term === 0, term };
   const passedMs = cluster.at_ms - history.at_ms;
   // Start over if the clock went back or the page was suspended.
   if (history.at_ms === 0 || passedMs < 0 || passedMs > 10 * POINT_MS) {
-    return { ...history, ...seen, counts: countsOf(alive, new Map()), at_ms: cluster.at_ms };
+    return { ...history, ...fresh, counts: countsOf(alive, new Map()) };
   }
   if (passedMs < POINT_MS) return { ...history, ...seen };
 
@@ -97,7 +109,8 @@ export function record(history: History, cluster: Cluster): History {
   }
   const bounds = boundsOf(cluster);
   const point: Point = {
-    at_ms: cluster.at_ms,
+    from_ms: history.at_ms,
+    to_ms: cluster.at_ms,
     operations: (commands * 1000) / passedMs,
     ...timesOf(bounds, grown.writes),
     reads: timesOf(bounds, grown.reads),
@@ -107,17 +120,18 @@ export function record(history: History, cluster: Cluster): History {
     isLeaderless: seen.wasWithoutLeader,
   };
   const points = [...history.points, point].filter(
-    (one) => one.at_ms > cluster.at_ms - SPAN_MS && one.at_ms <= cluster.at_ms,
+    (one) => one.to_ms > cluster.at_ms - SPAN_MS && one.to_ms <= cluster.at_ms,
   );
-  return {
-    ...history,
-    points,
-    counts,
-    at_ms: cluster.at_ms,
-    uncommitted: 0,
-    held: 0,
-    wasWithoutLeader: isLeaderless,
-  };
+  return { ...history, ...fresh, points, counts };
+}
+
+/** Return the highest term in which a responding node knows a leader; 0 if none does. */
+export function ledTermOf(cluster: Cluster): number {
+  return Math.max(0, ...cluster.nodes.filter((node) => isAlive(node) && node.leader).map((node) => node.term));
+}
+
+export function overlaps(one: Period, other: Period): boolean {
+  return one.from_ms < other.to_ms && other.from_ms < one.to_ms;
 }
 
 /** Keep the counters of unreachable nodes, so that a brief outage loses no counts. */

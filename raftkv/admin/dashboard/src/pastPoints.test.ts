@@ -26,8 +26,8 @@ describe("points from samples", () => {
   it("add up the nodes, whose seconds begin at different times", () => {
     const all = [series("n1", 10_000, "LL", 100, [0, 98, 2, 2]), series("n2", 10_500, "L", 40)];
     expect(pointsOf(all, NOW, BOUNDS)).toMatchObject([
-      { at_ms: 11_000, operations: 120, p50_ms: 1, p99_ms: 100, reads: { p50_ms: null } },
-      { at_ms: 12_000, operations: 120 },
+      { to_ms: 11_000, operations: 120, p50_ms: 1, p99_ms: 100, reads: { p50_ms: null } },
+      { to_ms: 12_000, operations: 120 },
     ]);
   });
 
@@ -50,7 +50,7 @@ describe("points from samples", () => {
 
   it("leave out the time in which no node ran, and the second that is still arriving", () => {
     const all = [series("n1", 50_000, "L"), series("n1", 57_000, "LLL")];
-    expect(pointsOf(all, NOW, BOUNDS).map((point) => point.at_ms)).toEqual([51_000, 58_000]);
+    expect(pointsOf(all, NOW, BOUNDS).map((point) => point.to_ms)).toEqual([51_000, 58_000]);
   });
 });
 

@@ -1,6 +1,6 @@
 // Chart points for the time before the page was opened, from the samples that the nodes keep. Pure.
 
-import { type History, type Point, POINT_MS, SPAN_MS, TIMED, boundsOf, timesOf } from "./chartData";
+import { type History, type Point, POINT_MS, SPAN_MS, TIMED, boundsOf, overlaps, timesOf } from "./chartData";
 import { type Cluster, type Series, isAwaited, isAlive } from "./cluster";
 
 // The samples of the newest moments have not arrived from all nodes yet.
@@ -32,11 +32,10 @@ export function withPast(history: History, cluster: Cluster, series: Series[]): 
   const past = pointsOf(series, cluster.at_ms, boundsOf(cluster));
   // Samples cover nodes that this page could not reach; reports cover nodes whose samples are missing.
   const [first, second] = lacking.length === 0 ? [past, history.points] : [history.points, past];
-  const covered = new Set(first.flatMap((one) => [Math.floor(one.at_ms / POINT_MS), Math.ceil(one.at_ms / POINT_MS)]));
-  const added = second.filter((one) => !covered.has(Math.ceil(one.at_ms / POINT_MS)));
-  const points = [...first, ...added].sort((a, b) => a.at_ms - b.at_ms);
+  const added = second.filter((one) => !first.some((other) => overlaps(one, other)));
+  const points = [...first, ...added].sort((a, b) => a.to_ms - b.to_ms);
   if (lacking.length === 0) return { ...history, points, lacking };
-  return { ...history, points, lacking, lackingUntil_ms: added.at(-1)?.at_ms ?? history.lackingUntil_ms };
+  return { ...history, points, lacking, lackingUntil_ms: added.at(-1)?.to_ms ?? history.lackingUntil_ms };
 }
 
 /** Return one point for each second that has samples, oldest first. */
@@ -72,8 +71,9 @@ export function pointsOf(series: Series[], now_ms: number, bounds: number[]): Po
   }
   return [...seconds]
     .sort(([a], [b]) => a - b)
-    .map(([at_ms, { commands, uncommitted, held, counts, led_ms, isMissed }]) => ({
-      at_ms,
+    .map(([to_ms, { commands, uncommitted, held, counts, led_ms, isMissed }]) => ({
+      from_ms: to_ms - POINT_MS,
+      to_ms,
       operations: commands,
       ...timesOf(bounds, counts.writes),
       reads: timesOf(bounds, counts.reads),

@@ -2,6 +2,7 @@
 
 import { useEffect, useRef, useState } from "react";
 
+import { JOINED_MS, type Period } from "../chartData";
 import { clock } from "../format";
 
 const HEIGHT = 104;
@@ -10,18 +11,11 @@ const TOP = 18;
 const AXIS = 18;
 // Half the width of a time's label.
 const LABEL = 26;
-// Points that are further apart are not connected.
-export const JOINED_MS = 5000;
 
 export interface Line {
   name: string;
   values: (number | null)[];
   isSecond?: boolean;
-}
-
-export interface Mark {
-  from_ms: number;
-  to_ms: number;
 }
 
 interface Props {
@@ -30,7 +24,7 @@ interface Props {
   times: number[];
   lines: Line[];
   /** Intervals without a leader. */
-  gaps: Mark[];
+  gaps: Period[];
   /** Times to label. */
   ticks: number[];
   now_ms: number;
@@ -81,8 +75,8 @@ export function Chart(props: Props) {
             <rect
               key={gap.from_ms}
               className="gap"
-              x={x(gap.from_ms)}
-              width={Math.max(2, x(gap.to_ms) - x(gap.from_ms))}
+              x={Math.max(0, x(gap.from_ms))}
+              width={Math.max(2, x(gap.to_ms) - Math.max(0, x(gap.from_ms)))}
               y={TOP}
               height={HEIGHT - TOP}
             />

@@ -1,5 +1,6 @@
 // Notices about the page's own connection: outdated, lost, or moved to another node.
 
+import { isAlive } from "../cluster";
 import { clock } from "../format";
 import type { Live } from "../live";
 
@@ -18,7 +19,7 @@ export function Notices({ live }: { live: Live }) {
         No node is responding. Showing data from {clock(cluster.at_ms)} while reconnecting.
       </p>,
     );
-  } else if (isConnected && home !== cluster.via) {
+  } else if (isConnected && !cluster.nodes.some((node) => node.id === home && isAlive(node))) {
     const via = cluster.nodes.find((node) => node.id === cluster.via);
     notices.push(
       <p key="moved" className="notice">

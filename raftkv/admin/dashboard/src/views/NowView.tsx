@@ -3,12 +3,13 @@
 import { useState } from "react";
 
 import type { Cluster } from "../cluster";
-import { clock, count, duration, list, plural } from "../format";
+import { clock, count, exactDuration, list, plural } from "../format";
 import { type History, type Point, type Times, POINT_MS, SPAN_MS } from "../chartData";
-import { Chart, JOINED_MS, type Mark } from "./Chart";
+import { type Outage, outagesOf } from "../outages";
+import { Chart } from "./Chart";
 
 const SPANS_MS = [60_000, 120_000, 300_000, SPAN_MS];
-const OUTAGES_SHOWN = 3;
+const OUTAGES_SHOWN = 10;
 const BRIEF_MS = 3500;
 
 const TIMED: [string, string, (point: Point) => Times][] = [
@@ -22,11 +23,10 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
   const [chosenSpan, chooseSpan] = useState<number | null>(null);
   const span_ms = chosenSpan ?? spanOf(history.points, cluster.at_ms);
   const from_ms = cluster.at_ms - span_ms;
-  const points = history.points.filter((one) => one.at_ms > from_ms - POINT_MS);
-  const isOngoing = points.at(-1)?.isLeaderless ?? false;
-  const gaps = gapsIn(points, cluster.at_ms);
+  const points = history.points.filter((one) => one.to_ms > from_ms - POINT_MS);
+  const gaps = outagesOf(cluster, history.points).filter((one) => one.to_ms > from_ms);
   const shared = {
-    times: points.map((one) => one.at_ms),
+    times: points.map((one) => one.to_ms),
     gaps,
     ticks: ticksIn(cluster.at_ms, span_ms),
     now_ms: cluster.at_ms,
@@ -55,7 +55,7 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
           history.lackingUntil_ms > from_ms &&
           `Until ${clock(history.lackingUntil_ms, cluster.at_ms)}, the figures of ${list(history.lacking)} are missing.`}
       </p>
-      <Outages gaps={gaps} now_ms={cluster.at_ms} isOngoing={isOngoing} />
+      <Outages gaps={gaps} now_ms={cluster.at_ms} />
       <Chart
         {...shared}
         title="Commands"
@@ -94,15 +94,9 @@ export function NowView({ cluster, history }: { cluster: Cluster; history: Histo
 }
 
 /** The legend of the shaded periods, with the latest ones in words. */
-function Outages({ gaps, now_ms, isOngoing }: { gaps: Mark[]; now_ms: number; isOngoing: boolean }) {
+function Outages({ gaps, now_ms }: { gaps: Outage[]; now_ms: number }) {
   if (gaps.length === 0) return null;
-  const shown = gaps.slice(-OUTAGES_SHOWN).map((gap) => {
-    const begin = clock(gap.from_ms, now_ms);
-    if (isOngoing && gap === gaps.at(-1)) return `since ${begin}`;
-    // The points are too coarse to time an election.
-    const length_ms = gap.to_ms - gap.from_ms;
-    return length_ms < BRIEF_MS ? `briefly at ${begin}` : `for about ${duration(length_ms)} from ${begin}`;
-  });
+  const shown = gaps.slice(-OUTAGES_SHOWN).map((gap) => describe(gap, clock(gap.from_ms, now_ms)));
   const earlier = gaps.length - shown.length;
   return (
     <p className="legend">
@@ -111,9 +105,19 @@ function Outages({ gaps, now_ms, isOngoing }: { gaps: Mark[]; now_ms: number; is
   );
 }
 
+function describe({ from_ms, to_ms, length, isOngoing }: Outage, begin: string): string {
+  const length_ms = to_ms - from_ms;
+  const seconds = `${count(length_ms / 1000)} s`;
+  if (isOngoing) return `since ${begin}${length === "least" ? " or earlier" : ""}`;
+  if (length === "exact") return `for ${exactDuration(length_ms)} from ${begin}`;
+  if (length === "least") return `for about ${seconds} or longer around ${begin}`;
+  // The points are too coarse to time an election.
+  return length_ms < BRIEF_MS ? `briefly at ${begin}` : `for about ${seconds} from ${begin}`;
+}
+
 /** Return the shortest time span that shows all points. */
 function spanOf(points: Point[], now_ms: number): number {
-  const first = points[0]?.at_ms ?? now_ms;
+  const first = points[0]?.to_ms ?? now_ms;
   return SPANS_MS.find((span) => now_ms - first <= span) ?? SPAN_MS;
 }
 
@@ -127,19 +131,4 @@ function ticksIn(now_ms: number, span_ms: number): number[] {
 
 function milliseconds(value: number): string {
   return value >= 1000 ? `${value / 1000} s` : `${value} ms`;
-}
-
-/** Return the intervals without a leader; one that has not ended lasts until now. */
-function gapsIn(points: Point[], now_ms: number): Mark[] {
-  const gaps: Mark[] = [];
-  for (const [place, one] of points.entries()) {
-    if (!one.isLeaderless) continue;
-    const before_ms = points[place - 1]?.at_ms ?? 0;
-    const from_ms = one.at_ms - before_ms < JOINED_MS ? before_ms : one.at_ms - POINT_MS;
-    const last = gaps[gaps.length - 1];
-    const to_ms = place === points.length - 1 ? now_ms : one.at_ms;
-    if (last !== undefined && last.to_ms === from_ms) last.to_ms = to_ms;
-    else gaps.push({ from_ms, to_ms });
-  }
-  return gaps;
 }
