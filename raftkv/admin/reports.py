@@ -7,9 +7,10 @@ field about single databases also needs a rule in `types.own_databases`.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
-from typing import Any
+from operator import attrgetter
+from typing import Final
 
 import msgspec
 
@@ -17,11 +18,20 @@ from raftkv.encoding.text import prefix_label
 from raftkv.observe.latencies import BOUNDS_MS
 from raftkv.replica.log.tail import LogTail
 from raftkv.types import NodeId, Status
+from raftkv.types.status_places import REPORT, shown_in
 
 # Shorter times without a response are reported as 0: they are the normal gap between messages.
 SILENCE_MS_MIN = 1000
 # Limit: the search indexes in a report, which is sent several times a second.
 INDEXES_MAX = 64
+
+# The fields that a report takes from the status as they are, with their paths there. msgspec finds
+# interned names faster.
+_COPIED: Final = {
+    sys.intern(name.removeprefix(REPORT)): one.path
+    for name, one in shown_in(REPORT, Status).items()
+}
+_read_copied: Final = attrgetter(*_COPIED.values())
 
 
 class PeerReport(msgspec.Struct, frozen=True):
@@ -84,7 +94,7 @@ class IndexReport(msgspec.Struct, frozen=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
-    """One node's current state. Indexes, roles and sizes are as in `raftkv.types.Status`.
+    """One node's current state. The fields that are not described here are as in `Status`.
 
     Attributes:
         started_ms: Process start as Unix time; also identifies the process.
@@ -94,8 +104,6 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         warnings: The node's current warnings by kind, as in `Status.warnings_by_kind`.
         backup_age_s: Age of the newest backup; -1 if there is none.
         archive_lag_s: The same for the end of the archive.
-        files_checked_ms: Wall clock time of the last check of all files.
-        file_repairs: Files repaired since the node started.
         sync_ms: -1 from a node that does not report it.
         election_timeout_ms: The node's minimum election timeout.
         disk_used_bytes: Size of the data directory; 0 while unknown.
@@ -179,80 +187,54 @@ class ReportExtras(msgspec.Struct, frozen=True, kw_only=True):
     sync_counts: Sequence[int] = ()
 
 
+def _copy_of[Report: msgspec.Struct](item: object, kind: type[Report], **changed: str) -> Report:
+    """Return a report whose fields are an item's attributes of the same names, or `changed`."""
+    return kind(**{name: getattr(item, name) for name in kind.__struct_fields__} | changed)
+
+
 def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeReport:
     """Build a node's report."""
     known = {peer.id: peer for peer in status.peers}
     peers = []
     for node_id, link in sorted(extras.links.items()):
         peer = known.get(NodeId(node_id))
-        silent_ms = peer.silent_ms if peer is not None else 0
-        peers.append(
-            PeerReport(
-                id=node_id,
-                link=link,
-                match_index=peer.match_index if peer is not None else 0,
-                silent_ms=silent_ms if silent_ms >= SILENCE_MS_MIN else 0,
-                same_hash_index=extras.matches.get(NodeId(node_id), 0),
-            )
-        )
-    warnings = {**status.without_user_names().warnings_by_kind, "address": status.address_warning}
+        silent_ms = peer.silent_ms if peer and peer.silent_ms >= SILENCE_MS_MIN else 0
+        same_hash_index = extras.matches.get(NodeId(node_id), 0)
+        match_index = peer.match_index if peer else 0
+        peers.append(PeerReport(node_id, link, match_index, silent_ms, same_hash_index))
+    warnings = status.without_user_names().warnings_by_kind
+    warnings["address"] = status.address_warning
     return NodeReport(
-        id=status.node_id,
+        **dict(zip(_COPIED, _read_copied(status), strict=True)),
         started_ms=extras.started_ms,
         version=extras.version,
         page=extras.page,
-        role=status.role.value,
-        term=status.term,
+        role=str(status.role),
         leader=status.leader_id or "",
-        commit_index=status.commit_index,
-        applied_index=status.applied_index,
-        first_index=status.first_index,
-        last_index=status.last_index,
-        snapshot_index=status.snapshot_index,
-        state_hash=status.state_hash,
-        keys=status.keys,
-        dataset_bytes=status.dataset_bytes,
-        dataset_bytes_max=status.dataset_bytes_max,
-        dataset_full=status.dataset_full,
-        evictable_bytes=status.evictable_bytes,
-        databases=[DatabaseReport(**asdict(one)) for one in status.databases],
+        databases=[
+            DatabaseReport(one.db, one.used_bytes, one.bytes_max) for one in status.databases
+        ],
         caches=[
-            CacheReport(**dict[str, Any](asdict(rule), prefix=prefix_label(rule.prefix)))
-            for rule in status.caches
+            _copy_of(one, CacheReport, prefix=prefix_label(one.prefix)) for one in status.caches
         ],
         search_indexes=[
-            IndexReport(
-                name=prefix_label(index.name),
-                state=index.state,
-                progress=index.progress,
-                documents=index.documents,
-                failures=index.failures,
-                used_bytes=index.used_bytes,
-                searches=index.searches,
-            )
-            for index in status.search_indexes[:INDEXES_MAX]
+            _copy_of(one, IndexReport, name=prefix_label(one.name))
+            for one in status.search_indexes[:INDEXES_MAX]
         ],
         search_index_count=len(status.search_indexes),
-        disk_full=status.disk_full,
         disk_used_bytes=extras.disk_used_bytes,
         disk_free_bytes=extras.disk_free_bytes,
-        admitted=status.admitted,
         waiting_for=list(status.waiting_for),
         draining=extras.draining,
         failure=extras.failure,
         warnings={kind: text for kind, text in warnings.items() if text},
         backup_age_s=status.backup_age_ms // 1000,
         archive_lag_s=status.archive_lag_ms // 1000,
-        files_checked_ms=status.files.checked_ms,
-        file_repairs=status.files.repairs,
-        sync_ms=status.sync_ms,
         upgrade_waits_for=list(status.upgrade_waits_for),
         election_timeout_ms=extras.election_timeout_ms,
         peers=peers,
         members=[
-            MemberReport(
-                id=member.id, client=member.client, voter=member.voter, role=member.role.value
-            )
+            MemberReport(member.id, member.client, member.voter, str(member.role))
             for member in status.configuration.members
         ],
         numbers=dict(extras.numbers),

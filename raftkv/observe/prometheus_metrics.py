@@ -1,6 +1,6 @@
 """A node's metrics in the Prometheus text format.
 
-This module defines the metrics derived from `Status`, and converts the plain integers of lower
+This module exports the metrics that `Status` declares, and converts the plain integers of lower
 layers to samples. Nothing is counted here: a scrape reads counters that the layers keep anyway, so
 metrics cost nothing between scrapes. It is the only module that imports prometheus_client.
 
@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from typing import Final, NamedTuple
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
 
 from prometheus_client import CollectorRegistry, GCCollector, ProcessCollector
 from prometheus_client.core import (
@@ -29,7 +30,9 @@ from prometheus_client.registry import Collector
 from raftkv.encoding.text import prefix_label
 from raftkv.observe.latencies import BOUNDS_MS, Timings
 from raftkv.observe.logs import EVENT_LEVELS
-from raftkv.types import MemberRole, Role, Status
+from raftkv.types import CacheStatus, IndexStatus, MemberRole, Role, Status
+from raftkv.types.status import WARNING_KINDS
+from raftkv.types.status_places import METRIC, shown_in
 
 # Histogram name -> help text.
 HISTOGRAMS: Final[Mapping[str, str]] = {
@@ -46,21 +49,21 @@ HISTOGRAMS: Final[Mapping[str, str]] = {
 }
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-# Name -> (help text, getter). Docs: docs/reference/metrics.md.
+
+def _declared(owner: type) -> dict[str, tuple[str, Callable[[Any], float]]]:
+    """Return the help text and the getter of each metric that the fields of a class declare."""
+
+    def getter(path: str) -> Callable[[Any], float]:
+        read, divisor = attrgetter(path), 1000 if path.endswith("_ms") else 1
+        return lambda holder: read(holder) / divisor
+
+    shown = shown_in(METRIC, owner)
+    return {name: (one.description, getter(one.path)) for name, one in sorted(shown.items())}
+
+
+# Name -> (help text, getter). Those written here are no field's own value.
 STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
-    "raftkv_admitted": (
-        "1 when the cluster has admitted this node's data directory, so that its votes count",
-        lambda status: status.admitted,
-    ),
-    "raftkv_applied_index": ("Last log index applied", lambda status: status.applied_index),
-    "raftkv_apply_lag_entries": (
-        "Entries committed and not yet applied",
-        lambda status: status.lag_entries,
-    ),
-    "raftkv_apply_lag_seconds": (
-        "Time for which the oldest unapplied entry is known to be committed",
-        lambda status: status.apply_lag_ms / 1000,
-    ),
+    **_declared(Status),
     "raftkv_archive_lag_seconds": (
         "Time since the last moment that `backup follow` reported as archived; +Inf if none",
         lambda status: status.archive_lag_ms / 1000 if status.archive_time_ms else math.inf,
@@ -69,85 +72,9 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         "Age of the cluster's newest reported backup; +Inf if none",
         lambda status: status.backup_age_ms / 1000 if status.backup_time_ms else math.inf,
     ),
-    "raftkv_backup_time_seconds": (
-        "Unix time of the cluster's newest reported backup; 0 if none",
-        lambda status: status.backup_time_ms / 1000,
-    ),
-    "raftkv_clock_error_seconds": (
-        "Offset of the wall clock from the cluster's time; positive when the wall clock is ahead",
-        lambda status: status.clock_error_ms / 1000,
-    ),
-    "raftkv_commit_index": (
-        "Last log index known to be committed",
-        lambda status: status.commit_index,
-    ),
-    "raftkv_dataset_bytes": (
-        "Accounted size of all keys and values",
-        lambda status: status.dataset_bytes,
-    ),
-    "raftkv_dataset_bytes_max": (
-        "Dataset size above which writes that may add data are rejected; 0 for no limit",
-        lambda status: status.dataset_bytes_max,
-    ),
-    "raftkv_dataset_capacity_bytes": (
-        "Dataset size that the leader and a quorum have memory for; 0 while it is far off",
-        lambda status: status.capacity_bytes,
-    ),
-    "raftkv_dataset_node_capacity_bytes": (
-        "Estimated dataset size that this node has memory for; 0 if it does not measure",
-        lambda status: status.node_capacity_bytes,
-    ),
-    "raftkv_dataset_evictable_bytes": (
-        "The part of raftkv_dataset_bytes that eviction can free",
-        lambda status: status.evictable_bytes,
-    ),
-    "raftkv_dataset_full": (
-        "1 while writes that may add data are rejected because of maxmemory or full memory",
-        lambda status: status.dataset_full,
-    ),
-    "raftkv_disk_full": (
-        "1 while a full disk prevents appending log entries",
-        lambda status: status.disk_full,
-    ),
-    "raftkv_file_check_time_seconds": (
-        "Unix time at which the last complete check of all files began",
-        lambda status: status.files.checked_ms / 1000,
-    ),
-    "raftkv_file_repair_time_seconds": (
-        "Unix time of the last repair of a file; 0 if none since the start",
-        lambda status: status.files.repaired_ms / 1000,
-    ),
     "raftkv_file_repairing": (
         "1 while the node replaces a damaged or missing file, and acknowledges nothing",
         lambda status: bool(status.files.repairing),
-    ),
-    "raftkv_first_index": ("First log index still kept", lambda status: status.first_index),
-    "raftkv_has_leader": (
-        "1 when a leader that holds the data is known",
-        lambda status: status.has_leader,
-    ),
-    "raftkv_history_bytes": (
-        "Accounted size of the keys and replaced values in the history",
-        lambda status: status.history_bytes,
-    ),
-    "raftkv_history_events": (
-        "Number of changes in the history",
-        lambda status: status.history_events,
-    ),
-    "raftkv_history_oldest_revision": (
-        "Oldest revision that can be read",
-        lambda status: status.history_oldest_revision,
-    ),
-    "raftkv_keys": ("Number of keys", lambda status: status.keys),
-    "raftkv_last_index": ("Last log index", lambda status: status.last_index),
-    "raftkv_leases": ("Number of leases", lambda status: status.leases),
-    "raftkv_log_memory_bytes": (
-        "Memory used by the log entries held in memory",
-        lambda status: status.log_memory_bytes,
-    ),
-    "raftkv_log_memory_entries": (
-        "Log entries in memory; older ones are only on disk",
-        lambda status: status.log_memory_entries,
     ),
     "raftkv_log_time_seconds": (
         "Replicated clock used for key expiry, as Unix time",
@@ -157,50 +84,24 @@ STATUS_METRICS: Final[Mapping[str, tuple[str, Callable[[Status], float]]]] = {
         "Number of cluster members",
         lambda status: len(status.configuration.members),
     ),
-    "raftkv_quorum": ("Number of voters needed for a quorum", lambda status: status.quorum),
-    "raftkv_revision": (
-        "Current revision; grows with each change, and jumps at a restore or recovery",
-        lambda status: status.revision,
-    ),
-    "raftkv_snapshot_index": ("Index of the newest snapshot", lambda status: status.snapshot_index),
-    "raftkv_term": ("Current term", lambda status: status.term),
     "raftkv_voters": ("Number of voting members", lambda status: len(status.configuration.voters)),
     "raftkv_witnesses": (
         "Number of witnesses, which vote but hold no data",
         lambda status: len(status.configuration.witnesses),
     ),
 }
-
-# Name -> (help text, field of `CacheStatus`).
-_CACHE_METRICS: Final[Mapping[str, tuple[str, str]]] = {
-    "raftkv_cache_bytes": ("Accounted size of the cache, as the leader counts it", "used_bytes"),
-    "raftkv_cache_bytes_max": ("Size above which the cache's keys are evicted", "bytes_max"),
-    "raftkv_cache_evicted_keys_total": (
-        "Keys evicted from the cache; the same on every data node, so do not add them up",
-        "evicted_keys",
-    ),
-    "raftkv_cache_hits_total": ("Reads of the cache on this node that found their key", "hits"),
-    "raftkv_cache_keys": ("Number of keys in the cache, as the leader counts them", "keys"),
-    "raftkv_cache_misses_total": ("Reads of the cache on this node that found no key", "misses"),
-}
-_CACHE_LABELS: Final = ("db", "prefix")
-
-# Name -> (help text, field of `IndexStatus`).
-_SEARCH_METRICS: Final[Mapping[str, tuple[str, str]]] = {
-    "raftkv_search_backlog_keys": ("Changed keys that the index has yet to take in", "backlog"),
-    "raftkv_search_bytes": ("Estimated memory of the index, without its documents", "used_bytes"),
-    "raftkv_search_documents": ("Number of documents in the index", "documents"),
-    "raftkv_search_failed_documents": (
-        "Documents left out, because a value does not fit its field",
-        "failures",
-    ),
-    "raftkv_search_queries_total": ("Searches of the index on this node", "searches"),
-    "raftkv_search_ready": ("1 if the index is built; 0 while building or unavailable", "is_built"),
-}
+_CACHE_METRICS: Final = _declared(CacheStatus)
+_SEARCH_METRICS: Final = _declared(IndexStatus)
+# The kinds of warnings in the order of the help text; any other follows.
+*_KINDS, _LAST_KIND = dict.fromkeys((
+    "majority", "disk", "maxmemory", "memory", "peer", "clock", "backup", "archive", "settings",
+    "restore", "pin", "voters", "lag", "fitness", "lua", "damage", "slow_disk", "search", "script",
+    "budget", "database_limit", "old_copy", "fence", "certificate", "password", *WARNING_KINDS,
+))  # fmt: skip
 
 # Name -> (help text, labels). One sample per cache, database, index, peer, role, event or node.
 LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
-    **{name: (meaning, _CACHE_LABELS) for name, (meaning, _) in _CACHE_METRICS.items()},
+    **{name: (meaning, ("db", "prefix")) for name, (meaning, _) in _CACHE_METRICS.items()},
     **{name: (meaning, ("index",)) for name, (meaning, _) in _SEARCH_METRICS.items()},
     "raftkv_database_bytes": ("The database's part of raftkv_dataset_bytes", ("db",)),
     "raftkv_database_bytes_max": ("The database's memory limit, if it has one", ("db",)),
@@ -228,10 +129,8 @@ LABELLED_METRICS: Final[Mapping[str, tuple[str, tuple[str, ...]]]] = {
     ),
     "raftkv_role": ("1 for this node's current role, 0 for the others", ("role",)),
     "raftkv_warning": (
-        "1 while the node's status has a warning of this kind: majority, disk, maxmemory, memory, "
-        "peer, clock, backup, archive, settings, restore, pin, voters, lag, fitness, lua, damage, "
-        "slow_disk, search, script, budget, database_limit, old_copy, fence, certificate or "
-        "password",
+        f"1 while the node's status has a warning of this kind: {', '.join(_KINDS)} or "
+        f"{_LAST_KIND}",
         ("kind",),
     ),
 }
@@ -343,9 +242,14 @@ class _NodeCollector(Collector):
         for subject, text in status.warnings_by_kind.items():
             warning.add_metric([subject], float(bool(text)))
         yield warning
-        yield from _cache_families(status)
+        caches = [rule for rule in status.caches if rule.bytes_max]
+        yield from _item_families(
+            _CACHE_METRICS, {(str(rule.db), prefix_label(rule.prefix)): rule for rule in caches}
+        )
         yield from _database_families(status)
-        yield from _search_families(status)
+        yield from _item_families(
+            _SEARCH_METRICS, {(prefix_label(one.name),): one for one in status.search_indexes}
+        )
         yield from _peer_families(status)
         yield self._event_family()
         for group in self._groups:
@@ -389,13 +293,16 @@ def _labelled(name: str) -> GaugeMetricFamily:
     return GaugeMetricFamily(name, meaning, labels=labels)
 
 
-def _cache_families(status: Status) -> Iterator[Metric]:
-    for name, (meaning, field) in _CACHE_METRICS.items():
+def _item_families[Labels: Sequence[str], Item](
+    metrics: Mapping[str, tuple[str, Callable[[Item], float]]],
+    items: Mapping[Labels, Item],
+) -> Iterator[Metric]:
+    """Yield the metrics of caches or of indexes, which are given by their labels."""
+    for name, (meaning, read) in metrics.items():
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-        family = kind(name, meaning, labels=_CACHE_LABELS)
-        for rule in status.caches:
-            if rule.bytes_max:
-                family.add_metric([str(rule.db), prefix_label(rule.prefix)], getattr(rule, field))
+        family = kind(name, meaning, labels=LABELLED_METRICS[name][1])
+        for labels, item in items.items():
+            family.add_metric(labels, read(item))
         yield family
 
 
@@ -407,16 +314,6 @@ def _database_families(status: Status) -> Iterator[Metric]:
             limit.add_metric([str(one.db)], one.bytes_max)
     yield used
     yield limit
-
-
-def _search_families(status: Status) -> Iterator[Metric]:
-    indexes = {prefix_label(index.name): index for index in status.search_indexes}
-    for name, (meaning, field) in _SEARCH_METRICS.items():
-        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
-        family = kind(name, meaning, labels=("index",))
-        for label, index in indexes.items():
-            family.add_metric([label], float(getattr(index, field)))
-        yield family
 
 
 def _peer_families(status: Status) -> Iterator[Metric]:

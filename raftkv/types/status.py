@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
+from typing import Annotated, Final
 
 from raftkv.types.cluster import Configuration, Index, Member, MemberRole, NodeId, Role, Term
+from raftkv.types.status_places import METRIC, RAFT, REPORT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,52 +91,46 @@ class SnapshotStats:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileStats:
-    """The checks and repairs of a node's files since it started.
+    """The checks and repairs of a node's files since it started."""
 
-    Attributes:
-        checked_ms: Wall clock time at which the last complete check began, or the node started.
-        passes: Number of complete checks.
-        read_bytes: Bytes that checks have read.
-        repairs: Number of damaged or missing files that were replaced.
-        repaired_ms: Wall clock time of the last repair; 0 if there was none.
-        repairing: A file that is being repaired, or empty.
-        needs_space: Whether that repair waits for disk space.
-        set_aside: Number of files in `damaged/`.
-        check_error: Why the files cannot be checked, or empty.
-    """
-
-    checked_ms: int = 0
-    passes: int = 0
-    read_bytes: int = 0
-    repairs: int = 0
-    repaired_ms: int = 0
-    repairing: str = ""
-    needs_space: bool = False
-    set_aside: int = 0
-    check_error: str = ""
+    # fmt: off
+    # Before the first check, this is the node's start.
+    checked_ms: Annotated[int, "raft_file_check_time_ms", "raftkv_file_check_time_seconds",
+        "report:files_checked_ms",
+        "Unix time at which the last complete check of all files began"] = 0
+    passes: Annotated[int, "Number of complete checks"] = 0
+    read_bytes: Annotated[int, "Bytes that checks have read"] = 0
+    repairs: Annotated[int, "raft_file_repairs", "report:file_repairs",
+        "Number of damaged or missing files that were replaced"] = 0
+    repaired_ms: Annotated[int, "raftkv_file_repair_time_seconds",
+        "Unix time of the last repair of a file; 0 if none since the start"] = 0
+    repairing: Annotated[str, "A file that is being repaired, or empty"] = ""
+    needs_space: Annotated[bool, "Whether that repair waits for disk space"] = False
+    set_aside: Annotated[int, "Number of files in `damaged/`"] = 0
+    check_error: Annotated[str, "Why the files cannot be checked, or empty"] = ""
+    # fmt: on
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CacheStatus:
-    """A cache rule with its figures, which are 0 for a keep rule.
+    """A cache rule with its figures. For a keep rule, they and `bytes_max` are 0."""
 
-    Attributes:
-        bytes_max: The size of the cache; 0 for a keep rule.
-        used_bytes: Accounted size of its evictable keys, as the leader last reported it.
-        keys: Their number.
-        hits: Reads on this node that found their key.
-        misses: Reads on this node that did not.
-        evicted_keys: Keys evicted since the rule was added; the same on all data nodes.
-    """
-
+    # fmt: off
     db: int
     prefix: bytes
-    bytes_max: int
-    used_bytes: int = 0
-    keys: int = 0
-    hits: int = 0
-    misses: int = 0
-    evicted_keys: int = 0
+    bytes_max: Annotated[int, "raftkv_cache_bytes_max",
+        "Size above which the cache's keys are evicted"]
+    used_bytes: Annotated[int, "raftkv_cache_bytes",
+        "Accounted size of the cache, as the leader counts it"] = 0
+    keys: Annotated[int, "raftkv_cache_keys",
+        "Number of keys in the cache, as the leader counts them"] = 0
+    hits: Annotated[int, "raftkv_cache_hits_total",
+        "Reads of the cache on this node that found their key"] = 0
+    misses: Annotated[int, "raftkv_cache_misses_total",
+        "Reads of the cache on this node that found no key"] = 0
+    evicted_keys: Annotated[int, "raftkv_cache_evicted_keys_total",
+        "Keys evicted from the cache; the same on every data node, so do not add them up"] = 0
+    # fmt: on
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,27 +149,24 @@ class DatabaseStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IndexStatus:
-    """A search index on one node.
+    """A search index on one node."""
 
-    Attributes:
-        progress: Of its build, from 0 to 1.
-        failures: Documents that are left out, because a value does not fit its field.
-        used_bytes: Estimated memory, without the documents.
-        backlog: Changed keys that are not indexed yet.
-        searches: Those executed since the build.
-        error: Why the node cannot hold the index; empty if it can.
-    """
-
+    # fmt: off
     name: bytes
-    is_built: bool
-    progress: float
-    documents: int
-    failures: int
+    is_built: Annotated[bool, "raftkv_search_ready",
+        "1 if the index is built; 0 while building or unavailable"]
+    progress: Annotated[float, "Of its build, from 0 to 1"]
+    documents: Annotated[int, "raftkv_search_documents", "Number of documents in the index"]
+    failures: Annotated[int, "raftkv_search_failed_documents",
+        "Documents left out, because a value does not fit its field"]
     terms: int
-    used_bytes: int
-    backlog: int
-    searches: int
-    error: str
+    used_bytes: Annotated[int, "raftkv_search_bytes",
+        "Estimated memory of the index, without its documents"]
+    backlog: Annotated[int, "raftkv_search_backlog_keys",
+        "Changed keys that the index has yet to take in"]
+    searches: Annotated[int, "raftkv_search_queries_total", "Searches of the index on this node"]
+    error: Annotated[str, "Why the node cannot hold the index; empty if it can"]
+    # fmt: on
 
     @property
     def state(self) -> str:
@@ -183,155 +177,135 @@ class IndexStatus:
 class Status:
     """Immutable view of a node, for INFO, RAFT STATUS, health checks and the CLI.
 
-    Each `*_warning` is a message for the operator, or empty.
+    A field's annotation says where it is shown; see `status_places`. /api/status has all fields.
 
-    Attributes:
-        commit_index: Last index that this node knows to be committed.
-        leader_commit_index: The commit index that the leader last named, or 0. It may be beyond
-            this node's log.
-        is_behind: Whether this node has yet to catch up; see `replica.cluster.catch_up`.
-        apply_lag_ms: For how long the oldest unapplied entry is known to be committed.
-        durable_index: Last index synced to this node's disk. It can trail the applied index, since
-            a commit needs only a majority's disks.
-        keys_expiring: Number of keys with a TTL.
-        history_oldest_revision: Oldest revision at which the store can be read.
-        history_events: Number of changes in the history.
-        history_bytes: Their accounted size; see `raftkv.kv.state.history.history`.
-        dataset_bytes: Accounted size of all keys; see `kv.state.memory.memory_accounting`.
-        dataset_bytes_max: The effective `maxmemory`; 0 for no limit.
-        databases: Those with keys or a limit, in order; their sizes add up to `dataset_bytes`.
-        fenced_databases: Those that refuse writes during or after a live move.
-        capacity_bytes: The dataset size that the leader and a quorum have memory for; 0 while the
-            dataset is far from it.
-        node_capacity_bytes: The size that this node has memory for; 0 if it does not measure.
-        evictable_bytes: The part of `dataset_bytes` that is in caches.
-        headroom_bytes: How far the dataset may exceed `maxmemory` until eviction has caught up.
-        evicted_keys: Keys that the cluster has ever evicted.
-        leases: Number of leases, including those being removed.
-        level: The cluster version; see `raftkv.kv.catalog.cluster_version`.
-        clock_error_ms: This node's wall clock minus the cluster's time.
-        wall_offset_ms: The cluster's time minus log time: the sum of all steps of the clocks.
-        address_warning: Set if the config file and the cluster disagree on this node's addresses.
-        fitness_warning: Set if this voter is unfit to lead; see `replica.cluster.fitness`.
-        lua_warning: Set if this node cannot run scripts, and another member can.
-        password_warning: Set if any client that reaches this node has full access.
-        certificate_warning: Set if the certificate expires soon, or a new one failed to load.
-        memory_warning: Set if the process is near its memory limit, or `memory_full`.
-        peer_warning: Set if members are too old, or unreachable for some seconds; names the causes.
-        pin_warning: Set if an empty node waits for its cluster, or the node needs a pin.
-        old_copy_warning: Set while a directory that went back in time waits to be admitted again.
-        voters_warning: Set if exactly two members vote, witnesses included.
-        waits_to_be_added: Whether this node is new and found a cluster that has not added it.
-        upgrade_waits_for: Members that delay a cluster version upgrade because they are down or
-            older than this node.
-        disk_missing_bytes: Space to free before the next WAL segment can be allocated; 0 unless an
-            allocation failed.
-        sync_ms: How long a sync of the log may take now: the longest of the typical, the last and
-            the running one. 0 if writes do not wait for syncs.
-        slow_disk_warning: Set if syncs hang or stay slow; see `replica.cluster.slow_disk`.
-        backup_time_ms: Wall time of the newest reported backup; 0 if there is none.
-        backup_age_ms: Time since then; -1 if there is none.
-        archive_time_ms: Wall time up to which the archive was reported complete; 0 if never.
-        archive_lag_ms: Time since then; -1 if never.
-        backup_warning: Set if `backup.age_seconds_max` is exceeded.
-        archive_warning: Set if `backup.archive_lag_seconds_max` is exceeded.
-        settings_warning: Set if the cluster ignores a changed value or the cache rules of the file.
-        restore_warning: Set while a restore in place is unfinished.
-        budget_warning: Set while one user holds most of something that all users share.
-        script_warning: Set while this node keeps refusing a script for a limit.
-        search_warning: Set if one of `search_indexes` is unavailable.
-        is_too_early: Its store has yet to reach a cluster version at which clients are served.
-        is_warming: Since its start, this node has always been behind or building an index.
-        saving: Snapshot statistics.
-        ttl_ms_average: Estimated average TTL of the keys that have one.
-        keyspace_hits: Reads on this node that found their key.
-        keyspace_misses: Reads on this node that did not.
-        expired_keys: Number of keys removed by expiry.
+    A field or property `KIND_warning` is a message for the operator, or empty. Its name alone puts
+    it into RAFT STATUS, `warnings_by_kind`, the metric `raftkv_warning` and the report.
     """
 
-    node_id: NodeId
-    role: Role
-    term: Term
-    leader_id: NodeId | None
-    commit_index: Index
-    applied_index: Index
-    first_index: Index
-    last_index: Index
-    snapshot_index: Index
+    # fmt: off
+    # The node and its cluster.
+    node_id: Annotated[NodeId, RAFT, "report:id", "This node's id"]
+    role: Annotated[Role, RAFT, "Its role in the current term"]
+    term: Annotated[Term, RAFT, METRIC, REPORT, "Current term"]
+    leader_id: Annotated[NodeId | None, RAFT, "The leader, if this node knows one"]
     configuration: Configuration
-    state_hash: str
-    state_hash_index: Index
-    keys: int
-    log_time_ms: int
-    revision: int
-    disk_full: bool
-    admitted: bool
-    leader_commit_index: Index = Index(0)
-    durable_index: Index = Index(0)
-    waiting_for: tuple[NodeId, ...] = ()
-    peers: tuple[PeerStatus, ...] = field(default=())
-    log_memory_bytes: int = 0
-    log_memory_entries: int = 0
-    keys_expiring: int = 0
-    history_oldest_revision: int = 0
-    history_events: int = 0
-    history_bytes: int = 0
-    dataset_bytes: int = 0
-    dataset_bytes_max: int = 0
-    databases: tuple[DatabaseStatus, ...] = ()
-    fenced_databases: tuple[int, ...] = ()
-    leases: int = 0
-    level: int = 0
-    clock_error_ms: int = 0
-    wall_offset_ms: int = 0
-    address_warning: str = ""
-    fitness_warning: str = ""
-    lua_warning: str = ""
-    certificate_warning: str = ""
-    password_warning: str = ""
-    memory_warning: str = ""
-    peer_warning: str = ""
-    pin_warning: str = ""
-    old_copy_warning: str = ""
-    voters_warning: str = ""
-    waits_to_be_added: bool = False
-    upgrade_waits_for: tuple[NodeId, ...] = ()
-    disk_missing_bytes: int = 0
-    sync_ms: int = 0
-    slow_disk_warning: str = ""
+    peers: tuple[PeerStatus, ...] = ()
+    admitted: Annotated[bool, RAFT, METRIC, REPORT,
+        "1 when the cluster has admitted this node's data directory, so that its votes count"]
+    waiting_for: Annotated[tuple[NodeId, ...], RAFT,
+        "The members that the first election waits for"] = ()
+    waits_to_be_added: Annotated[bool, "It is new, and its cluster has not added it"] = False
+    level: Annotated[int, RAFT, "The cluster version; see `kv.catalog.cluster_version`"] = 0
+    upgrade_waits_for: Annotated[tuple[NodeId, ...], RAFT,
+        "Members that delay the next cluster version, because they are down or older"] = ()
+    is_too_early: Annotated[bool,
+        "Its store has yet to reach a cluster version at which clients are served"] = False
+
+    # The log.
+    commit_index: Annotated[Index, RAFT, METRIC, REPORT, "Last log index known to be committed"]
+    applied_index: Annotated[Index, RAFT, METRIC, REPORT, "Last log index applied"]
+    first_index: Annotated[Index, RAFT, METRIC, REPORT, "First log index still kept"]
+    last_index: Annotated[Index, RAFT, METRIC, REPORT, "Last log index"]
+    snapshot_index: Annotated[Index, RAFT, METRIC, REPORT, "Index of the newest snapshot"]
+    leader_commit_index: Annotated[Index,
+        "The leader's, as far as this node has heard, or 0; it may be beyond the log"] = Index(0)
+    durable_index: Annotated[Index, RAFT,
+        "Last index synced to this node's disk; it can trail the applied index"] = Index(0)
+    is_behind: Annotated[bool, "It has yet to catch up; see `replica.cluster.catch_up`"] = False
+    apply_lag_ms: Annotated[int, RAFT, "raftkv_apply_lag_seconds",
+        "Time for which the oldest unapplied entry is known to be committed"] = 0
+    log_memory_bytes: Annotated[int, RAFT, METRIC,
+        "Memory used by the log entries held in memory"] = 0
+    log_memory_entries: Annotated[int, RAFT, METRIC,
+        "Log entries in memory; older ones are only on disk"] = 0
+
+    # The store.
+    state_hash: Annotated[str, RAFT, REPORT, "The hash of all applied entries; empty on a witness"]
+    state_hash_index: Annotated[Index, RAFT, "The last entry that it covers"]
+    keys: Annotated[int, METRIC, REPORT, "Number of keys"]
+    keys_expiring: Annotated[int, "Number of keys with a TTL"] = 0
+    ttl_ms_average: Annotated[int, "Their estimated average TTL"] = 0
+    expired_keys: Annotated[int, "Number of keys removed by expiry"] = 0
+    keyspace_hits: Annotated[int, "Reads on this node that found their key"] = 0
+    keyspace_misses: Annotated[int, "Reads on this node that did not"] = 0
+    leases: Annotated[int, RAFT, METRIC, "Number of leases"] = 0
+    revision: Annotated[int, RAFT, METRIC,
+        "Current revision; grows with each change, and jumps at a restore or recovery"]
+    history_oldest_revision: Annotated[int, RAFT, METRIC, "Oldest revision that can be read"] = 0
+    history_events: Annotated[int, RAFT, METRIC, "Number of changes in the history"] = 0
+    history_bytes: Annotated[int, RAFT, METRIC,
+        "Accounted size of the keys and replaced values in the history"] = 0
+    fenced_databases: Annotated[tuple[int, ...], "Those that a live move has fenced"] = ()
+    search_indexes: tuple[IndexStatus, ...] = ()
+    is_warming: Annotated[bool,
+        "Since its start, this node has always been behind or building an index"] = False
+
+    # Memory; see `kv.state.memory.memory_accounting`.
+    dataset_bytes: Annotated[int, METRIC, REPORT, "Accounted size of all keys and values"] = 0
+    dataset_bytes_max: Annotated[int, METRIC, REPORT,
+        "Dataset size above which writes that may add data are rejected; 0 for no limit"] = 0
+    databases: Annotated[tuple[DatabaseStatus, ...],
+        "Those with keys or a limit, in order; their sizes add up to `dataset_bytes`"] = ()
+    capacity_bytes: Annotated[int, "raftkv_dataset_capacity_bytes",
+        "Dataset size that the leader and a quorum have memory for; 0 while it is far off"] = 0
+    node_capacity_bytes: Annotated[int, "raftkv_dataset_node_capacity_bytes",
+        "Estimated dataset size that this node has memory for; 0 if it does not measure"] = 0
+    caches: tuple[CacheStatus, ...] = ()
+    evictable_bytes: Annotated[int, "raftkv_dataset_evictable_bytes", REPORT,
+        "The part of raftkv_dataset_bytes that eviction can free"] = 0
+    headroom_bytes: Annotated[int,
+        "How far the dataset may exceed `maxmemory` until eviction has caught up"] = 0
+    evicted_keys: Annotated[int, "Keys that the cluster has ever evicted"] = 0
+
+    # The disk.
     data_dir: str = ""
+    disk_full: Annotated[bool, RAFT, METRIC, REPORT,
+        "1 while a full disk prevents appending log entries"]
+    disk_missing_bytes: Annotated[int, RAFT,
+        "Space to free before the next WAL segment can be allocated; 0 unless that failed"] = 0
+    sync_ms: Annotated[int, RAFT, REPORT,
+        "The longest of the typical, last and running sync; 0 if writes wait for none"] = 0
     saving: SnapshotStats = field(default_factory=SnapshotStats)
     files: FileStats = field(default_factory=FileStats)
-    ttl_ms_average: int = 0
-    keyspace_hits: int = 0
-    keyspace_misses: int = 0
-    expired_keys: int = 0
-    backup_time_ms: int = 0
-    backup_age_ms: int = -1
-    archive_time_ms: int = 0
-    archive_lag_ms: int = -1
-    backup_warning: str = ""
-    archive_warning: str = ""
-    settings_warning: str = ""
-    restore_warning: str = ""
-    is_behind: bool = False
-    apply_lag_ms: int = 0
-    caches: tuple[CacheStatus, ...] = ()
-    evictable_bytes: int = 0
-    headroom_bytes: int = 0
-    capacity_bytes: int = 0
-    node_capacity_bytes: int = 0
-    evicted_keys: int = 0
-    search_indexes: tuple[IndexStatus, ...] = ()
-    search_warning: str = ""
-    script_warning: str = ""
-    budget_warning: str = ""
-    is_too_early: bool = False
-    is_warming: bool = False
+
+    # Times.
+    log_time_ms: Annotated[int, RAFT, "The replicated clock"]
+    wall_offset_ms: Annotated[int, RAFT, "The cluster's time minus log time"] = 0
+    clock_error_ms: Annotated[int, RAFT, "raftkv_clock_error_seconds",
+        "Offset of the wall clock from the cluster's time; positive when the wall clock is ahead",
+    ] = 0
+    backup_time_ms: Annotated[int, RAFT, "raftkv_backup_time_seconds",
+        "Unix time of the cluster's newest reported backup; 0 if none"] = 0
+    backup_age_ms: Annotated[int, RAFT, "Time since then; -1 if there is none"] = -1
+    archive_time_ms: Annotated[int, RAFT,
+        "Unix time up to which the archive was reported complete; 0 if never"] = 0
+    archive_lag_ms: Annotated[int, RAFT, "Time since then; -1 if never"] = -1
+
+    # The warnings that other parts word, and when they are set.
+    address_warning: Annotated[str, RAFT,
+        "The config file and the cluster disagree on this node's addresses"] = ""
+    archive_warning: Annotated[str, "`backup.archive_lag_seconds_max` is exceeded"] = ""
+    backup_warning: Annotated[str, "`backup.age_seconds_max` is exceeded"] = ""
+    budget_warning: Annotated[str, "One user holds most of something that all users share"] = ""
+    certificate_warning: Annotated[str, "One expires soon, or a new one failed to load"] = ""
+    fitness_warning: Annotated[str, "It is unfit to lead; see `replica.cluster.fitness`"] = ""
+    lua_warning: Annotated[str, "This node cannot run scripts, and another member can"] = ""
+    memory_warning: Annotated[str, "The process is near its memory limit, or `memory_full`"] = ""
+    old_copy_warning: Annotated[str, "A directory that went back in time awaits admission"] = ""
+    password_warning: Annotated[str, "Any client that reaches this node has full access"] = ""
+    peer_warning: Annotated[str, "Members are too old, or unreachable for some seconds"] = ""
+    pin_warning: Annotated[str, "An empty node waits for its cluster, or the node needs a pin"] = ""
+    restore_warning: Annotated[str, "A restore in place is unfinished"] = ""
+    script_warning: Annotated[str, "This node keeps refusing a script for a limit"] = ""
+    search_warning: Annotated[str, "One of `search_indexes` is unavailable"] = ""
+    settings_warning: Annotated[str, "The cluster ignores a value or cache rule of the file"] = ""
+    slow_disk_warning: Annotated[str, "Syncs are slow; see `replica.cluster.slow_disk`"] = ""
+    voters_warning: Annotated[str, "Exactly two members vote, witnesses included"] = ""
+    # fmt: on
 
     @property
-    def search_builds(self) -> int:
-        """Number of search indexes that this node is building."""
+    def search_builds(self) -> Annotated[int, RAFT, "Number of indexes that this node is building"]:
         return sum(index.state == "building" for index in self.search_indexes)
 
     @property
@@ -340,8 +314,8 @@ class Status:
         return self.configuration.member(self.leader_id) if self.leader_id else None
 
     @property
-    def has_leader(self) -> bool:
-        """Whether a leader that serves clients is known; an elected witness only hands over."""
+    def has_leader(self) -> Annotated[bool, METRIC, "1 when a leader that holds the data is known"]:
+        # An elected witness only hands over.
         leader = self.leader
         return self.leader_id is not None and not (leader and leader.is_witness)
 
@@ -394,8 +368,9 @@ class Status:
         )
 
     @property
-    def dataset_full(self) -> bool:
-        """Whether writes that may add data are refused."""
+    def dataset_full(self) -> Annotated[bool, RAFT, METRIC, REPORT,
+        "1 while writes that may add data are rejected because of maxmemory or full memory",
+    ]:  # fmt: skip
         return self.maxmemory_reached or self.memory_full
 
     @property
@@ -425,14 +400,16 @@ class Status:
     @property
     def database_limit_warning(self) -> str:
         """A warning with advice for each database that is near its limit; otherwise empty."""
+        near = [db for db in self.databases if 0 < NEAR_LIMIT_SHARE * db.bytes_max <= db.used_bytes]
+        if not near:
+            return ""
         cached = {rule.db for rule in self.caches if rule.bytes_max}
         return "; ".join(
             f"database {one.db} has {size_text(one.used_bytes)} of its limit of "
             f"{size_text(one.bytes_max)}, at which its writes that add data are refused: "
             f"{'lower the size of its caches, ' if one.db in cached else ''}delete keys, or raise "
             f"the limit (RAFT DBLIMIT {one.db} SIZE)"
-            for one in self.databases
-            if 0 < NEAR_LIMIT_SHARE * one.bytes_max <= one.used_bytes
+            for one in near
         )
 
     @property
@@ -446,12 +423,13 @@ class Status:
         if self.leader_id not in (None, self.node_id) or self.waits_to_be_added:
             return ""
         reached = {self.node_id, *(peer.id for peer in self.peers if peer.connected)}
-        voters = self.configuration.voters
-        missing = [voter.id for voter in voters if voter.id not in reached]
-        if not missing or len(voters) - len(missing) >= self.quorum:
+        missing = [
+            one.id for one in self.configuration.members if one.id not in reached and one.voter
+        ]
+        if not missing or (count := len(self.configuration.voters)) - len(missing) >= self.quorum:
             return ""
         return (
-            f"no majority: this node reaches {len(voters) - len(missing)} of {len(voters)} voters, "
+            f"no majority: this node reaches {count - len(missing)} of {count} voters, "
             f"and writes need {self.quorum}; start or reconnect {', '.join(missing)}"
         )
 
@@ -477,45 +455,31 @@ class Status:
     @property
     def warnings_by_kind(self) -> dict[str, str]:
         """Each kind of warning with its text, which is empty while all is well."""
-        return {
-            "majority": self.majority_warning,
-            "disk": self.disk_warning,
-            "slow_disk": self.slow_disk_warning,
-            "damage": self.damage_warning,
-            "maxmemory": self.maxmemory_warning,
-            "database_limit": self.database_limit_warning,
-            "memory": self.memory_warning,
-            "peer": self.peer_warning,
-            "clock": self.clock_warning,
-            "certificate": self.certificate_warning,
-            "password": self.password_warning,
-            "backup": self.backup_warning,
-            "archive": self.archive_warning,
-            "settings": self.settings_warning,
-            "restore": self.restore_warning,
-            "pin": self.pin_warning,
-            "old_copy": self.old_copy_warning,
-            "voters": self.voters_warning,
-            "lag": self.lag_warning,
-            "fitness": self.fitness_warning,
-            "lua": self.lua_warning,
-            "search": self.search_warning,
-            "script": self.script_warning,
-            "budget": self.budget_warning,
-            "fence": self.fence_warning,
-        }
+        return dict(zip(WARNING_KINDS, _read_warnings(self), strict=True))
 
     @property
     def warnings(self) -> tuple[str, ...]:
         """Problems that need attention. Most leave the node ready."""
-        return tuple(filter(None, self.warnings_by_kind.values()))
+        return tuple(filter(None, _read_warnings(self)))
 
     @property
-    def lag_entries(self) -> int:
-        """Number of entries known to be committed but not yet applied on this node."""
+    def lag_entries(self) -> Annotated[int, "raftkv_apply_lag_entries",
+        "Entries committed and not yet applied",
+    ]:  # fmt: skip
         return max(0, max(self.commit_index, self.leader_commit_index) - self.applied_index)
 
     @property
-    def quorum(self) -> int:
-        """Number of voters that form a majority."""
+    def quorum(self) -> Annotated[int, RAFT, METRIC, "Number of voters needed for a quorum"]:
         return self.configuration.quorum
+
+
+# These kinds are listed first, in this order; any other follows.
+_MOST_URGENT: Final = (
+    "majority", "disk", "slow_disk", "damage", "maxmemory", "database_limit", "memory", "peer",
+    "clock", "certificate", "password", "backup", "archive", "settings", "restore", "pin",
+    "old_copy", "voters", "lag", "fitness", "lua", "search", "script", "budget",
+)  # fmt: skip
+_DECLARED = {name.removesuffix("_warning") for name in vars(Status) if name.endswith("_warning")}
+# A wrong address is not among them, because it is a reason why the node is not ready.
+WARNING_KINDS: Final = (*_MOST_URGENT, *sorted(_DECLARED - {*_MOST_URGENT, "address"}))
+_read_warnings: Final = attrgetter(*(f"{kind}_warning" for kind in WARNING_KINDS))

@@ -6,7 +6,8 @@ are in `raft_member`.
 
 from __future__ import annotations
 
-from typing import cast
+from operator import attrgetter
+from typing import Final, cast
 
 from raftkv.errors import CommandError
 from raftkv.server.clients.runs import DeferredResult, Run
@@ -14,13 +15,10 @@ from raftkv.server.clients.settings import ConnectionSettings
 from raftkv.server.command_table import printable
 from raftkv.server.commands.context import CommandContext, help_handler
 from raftkv.server.commands.raft_member import NO_LEADER
-from raftkv.types import (
-    Index,
-    MemberRole,
-    Status,
-    Term,
-)
+from raftkv.types import Index, MemberRole, Status, Term
 from raftkv.types.build import BUILD
+from raftkv.types.status import WARNING_KINDS
+from raftkv.types.status_places import RAFT, shown_in
 
 READ_LEVELS = (b"linearizable", b"lease", b"bounded", b"stale")
 
@@ -93,52 +91,23 @@ HELP
     Print this help."""
 
 
-def _status_fields(status: Status, leader_address: str) -> dict[str, str | int]:
-    return {
-        "raft_node_id": status.node_id,
-        "raft_role": status.role.value,
-        "raft_term": status.term,
-        "raft_leader_id": status.leader_id or "",
-        "raft_leader_addr": leader_address,
-        "raft_commit_index": status.commit_index,
-        "raft_applied_index": status.applied_index,
-        "raft_last_index": status.last_index,
-        "raft_first_index": status.first_index,
-        "raft_snapshot_index": status.snapshot_index,
-        "raft_members": len(status.configuration.members),
-        "raft_quorum": status.quorum,
-        "raft_state_hash": status.state_hash,
-        "raft_state_hash_index": status.state_hash_index,
-        "raft_log_time_ms": status.log_time_ms,
-        "raft_revision": status.revision,
-        "raft_history_oldest_revision": status.history_oldest_revision,
-        "raft_history_events": status.history_events,
-        "raft_history_bytes": status.history_bytes,
-        "raft_leases": status.leases,
-        "raft_disk_full": int(status.disk_full),
-        "raft_disk_missing_bytes": status.disk_missing_bytes,
-        "raft_disk_warning": status.disk_warning,
-        "raft_admitted": int(status.admitted),
-        "raft_waiting_for": ",".join(status.waiting_for),
-        "raft_log_memory_bytes": status.log_memory_bytes,
-        "raft_log_memory_entries": status.log_memory_entries,
-        "raft_clock_error_ms": status.clock_error_ms,
-        "raft_wall_offset_ms": status.wall_offset_ms,
-        "raft_clock_warning": status.clock_warning,
-        "raft_address_warning": status.address_warning,
-        "raft_certificate_warning": status.certificate_warning,
-        "raft_password_warning": status.password_warning,
-        "raft_level": status.level,
-        "raft_upgrade_waits_for": ",".join(status.upgrade_waits_for),
-        "raft_durable_index": status.durable_index,
-        "raft_dataset_full": int(status.dataset_full),
-        "raft_maxmemory_warning": status.maxmemory_warning,
-        "raft_memory_warning": status.memory_warning,
-        "raft_majority_warning": status.majority_warning,
-        "raft_peer_warning": status.peer_warning,
-        "raft_pin_warning": status.pin_warning,
-        "raft_cluster_id": status.configuration.cluster_id,
-    }
+# Clients may rely on the positions of these fields.
+_FIRST_FIELDS: Final = (
+    "raft_node_id", "raft_role", "raft_term", "raft_leader_id", "raft_leader_addr",
+    "raft_commit_index", "raft_applied_index", "raft_last_index", "raft_first_index",
+    "raft_snapshot_index", "raft_members", "raft_quorum", "raft_state_hash",
+    "raft_state_hash_index",
+)  # fmt: skip
+_READERS: Final = {
+    **{name: attrgetter(shown.path) for name, shown in shown_in(RAFT, Status).items()},
+    **{f"raft_{kind}_warning": attrgetter(f"{kind}_warning") for kind in WARNING_KINDS},
+}
+
+
+def _plain(value: int | str | tuple[str, ...] | None) -> str | int:
+    if isinstance(value, int):
+        return int(value)
+    return ",".join(value) if isinstance(value, tuple) else str(value or "")
 
 
 def status_of(context: CommandContext) -> dict[str, str | int]:
@@ -151,38 +120,16 @@ def status_of(context: CommandContext) -> dict[str, str | int]:
     if context.client.settings.gateway:
         # Clients log in at these addresses, which those of a gateway must not.
         address, witnesses = "", ()
-    return _status_fields(status, address) | {
-        "raft_member_role": (
-            MemberRole.WITNESS if context.is_witness else status.member_role
-        ).value,
+    return {
+        **dict.fromkeys(_FIRST_FIELDS, ""),
+        **{name: _plain(read(status)) for name, read in _READERS.items()},
+        "raft_leader_addr": address,
+        "raft_members": len(status.configuration.members),
+        "raft_cluster_id": status.configuration.cluster_id,
+        "raft_member_role": str(MemberRole.WITNESS if context.is_witness else status.member_role),
         "raft_witness_addrs": ",".join(filter(None, map(context.address_of, witnesses))),
-        "raft_backup_time_ms": status.backup_time_ms,
-        "raft_backup_age_ms": status.backup_age_ms,
-        "raft_backup_warning": status.backup_warning,
-        "raft_archive_time_ms": status.archive_time_ms,
-        "raft_archive_lag_ms": status.archive_lag_ms,
-        "raft_archive_warning": status.archive_warning,
-        "raft_settings_warning": status.settings_warning,
-        "raft_restore_warning": status.restore_warning,
         "raft_address_token": context.node.replica.cluster.address_token,
-        "raft_apply_lag_ms": status.apply_lag_ms,
-        "raft_lag_warning": status.lag_warning,
-        "raft_damage_warning": status.damage_warning,
-        "raft_file_check_time_ms": status.files.checked_ms,
-        "raft_file_repairs": status.files.repairs,
         "raft_build": BUILD,
-        "raft_fitness_warning": status.fitness_warning,
-        "raft_lua_warning": status.lua_warning,
-        "raft_old_copy_warning": status.old_copy_warning,
-        "raft_voters_warning": status.voters_warning,
-        "raft_sync_ms": status.sync_ms,
-        "raft_slow_disk_warning": status.slow_disk_warning,
-        "raft_search_builds": status.search_builds,
-        "raft_search_warning": status.search_warning,
-        "raft_database_limit_warning": status.database_limit_warning,
-        "raft_script_warning": status.script_warning,
-        "raft_budget_warning": status.budget_warning,
-        "raft_fence_warning": status.fence_warning,
     }
 
 
