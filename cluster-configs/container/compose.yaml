@@ -75,8 +75,8 @@ services:
   # node's, so the health check is the same.
   gateway:
     <<: *node
-    command: [gateway, --listen, "0.0.0.0:7379", --metrics, "127.0.0.1:7201"]
-    ports: ["127.0.0.1:7379:7379"]
+    command: [gateway, --listen, "0.0.0.0:7379", --metrics, "0.0.0.0:7201"]
+    ports: ["127.0.0.1:7379:7379", "127.0.0.1:7279:7201"]
     volumes: ["config:/etc/raftkv:ro"]
 
 volumes:

@@ -1,20 +1,25 @@
 """The HTTP port of `raftkv gateway --metrics`: `/metrics`, `/livez` and `/readyz`.
 
-It has no login, so it reveals only counts, and one word for why the gateway is not ready.
+It has no login, so it reveals only counts, and one word for why the gateway is not ready. An
+application's machine often faces the internet, so a port without a host refuses public addresses.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import ipaddress
+import logging
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from raftkv.admin.plain_http import HttpExchange, json_response, request_line, response
+from raftkv.config.addresses import with_any_host
 from raftkv.gateway.server import Gateway
 from raftkv.seams import Observer
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import SocketListener
+from raftkv.types.protected_mode import is_from_other_machine
 
 if TYPE_CHECKING:
     from raftkv.gateway.tls import ListenerTls
@@ -50,6 +55,8 @@ _CAUSES: Final = {
     "no_session": ("no session",),
 }
 
+_log = logging.getLogger("raftkv.gateway")
+
 
 def _read_metrics(gateway: Gateway, tls: ListenerTls | None) -> dict[str, int | Mapping[str, int]]:
     """Return the current values; a mapping holds one for each reason."""
@@ -83,8 +90,39 @@ def _cause_of(reason: str) -> str:
     return next(found, "no_leader")
 
 
+class _PrivateExchange(HttpExchange):
+    """Closes a connection from a public address, before it can evict another connection."""
+
+    def __init__(
+        self, connections: list[asyncio.Transport], respond: Callable[[bytes], bytes],
+        on_refusal: Callable[[str], None],
+    ) -> None:  # fmt: skip
+        super().__init__(connections, respond)
+        self._on_refusal = on_refusal
+        self._is_admitted = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        peer, own = map(transport.get_extra_info, ("peername", "sockname"))
+        # A connection that has been reset has no peer name.
+        if peer and not (is_from_other_machine(peer, own) and _is_public(peer[0])):
+            self._is_admitted = True
+            super().connection_made(transport)
+            return
+        if peer:
+            self._on_refusal(peer[0])
+        cast(asyncio.Transport, transport).abort()
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_admitted:
+            super().data_received(data)
+
+
+def _is_public(host: str) -> bool:
+    return ipaddress.ip_address(host).is_global
+
+
 class GatewayPort:
-    """Serves one gateway's metrics and probes on `address`."""
+    """Serves one gateway's metrics and probes on `address`, which is `host:port` or a port."""
 
     def __init__(
         self, address: str, gateway: Gateway, tls: ListenerTls | None, observer: Observer
@@ -93,12 +131,15 @@ class GatewayPort:
         self._tls = tls
         self._metrics: GroupMetrics | None = None
         self._connections: list[asyncio.Transport] = []
-        self._listener = SocketListener(
-            address,
-            lambda: HttpExchange(self._connections, self._respond),
-            observer,
-            port=Port.ADMIN,
-        )
+        self._has_refused = False
+        bound = with_any_host(address)
+
+        def exchange() -> HttpExchange:
+            if bound == address:
+                return HttpExchange(self._connections, self._respond)
+            return _PrivateExchange(self._connections, self._respond, self._note_refusal)
+
+        self._listener = SocketListener(bound, exchange, observer, port=Port.ADMIN)
 
     async def start(self) -> None:
         """Listen, or raise `OSError`."""
@@ -108,6 +149,14 @@ class GatewayPort:
         self._listener.stop()
         for transport in tuple(self._connections):
             transport.abort()
+
+    def _note_refusal(self, host: str) -> None:
+        if not self._has_refused:
+            self._has_refused = True
+            _log.warning(
+                "the metrics port refuses public addresses such as %s; to admit them, give "
+                "--metrics a host", host,
+            )  # fmt: skip
 
     def _scrape(self, method: bytes) -> bytes:
         # Imported lazily: the port opens while the clients of a previous process wait.

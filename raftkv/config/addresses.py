@@ -49,6 +49,11 @@ def local_address(text: str) -> str:
     return f"[::1]:{port}" if ":" in host else f"127.0.0.1:{port}"
 
 
+def with_any_host(text: str) -> str:
+    """Turn a port into `*:port`. An address that has a host stays as it is."""
+    return text if ":" in text else f"{ANY_HOST}:{text}"
+
+
 def is_loopback(text: str) -> bool:
     """Whether a well-formed address is reachable only from this machine."""
     host, _ = split_address(text)

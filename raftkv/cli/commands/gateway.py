@@ -24,7 +24,7 @@ import click
 from raftkv.cli import terminal
 from raftkv.cli.options import Target, target_options
 from raftkv.cli.quantities import SIZE
-from raftkv.config.addresses import split_address
+from raftkv.config.addresses import split_address, with_any_host
 from raftkv.config.defaults import READ_AHEAD_BYTES_MAX
 from raftkv.gateway import handover, previous_release, restart
 from raftkv.gateway.activation import address_of, passed_sockets
@@ -91,7 +91,11 @@ class _Formatter(logging.Formatter):
     "--redis", envvar="RAFTKV_REDIS", metavar="URL",
     help="During a live move, relay clients to this Redis whenever it serves them.",
 )  # fmt: skip
-@click.option("--metrics", metavar="HOST:PORT", help="Serve /metrics, /livez and /readyz here.")
+@click.option(
+    "--metrics", metavar="[HOST:]PORT",
+    help="Serve /metrics, /livez and /readyz here. Without a host, answer only this machine and "
+    "private networks.",
+)  # fmt: skip
 @click.option(
     restart.CHECK_OPTION, "state_version", type=int, metavar="VERSION",
     help="Used by SIGUSR2: only check the options, the login, and that this release can read "
@@ -165,9 +169,10 @@ def gateway(
         )
     if metrics is not None:
         try:
-            split_address(metrics)
+            split_address(with_any_host(metrics))
         except ValueError:
-            raise click.UsageError(f"--metrics must be HOST:PORT, got {metrics!r}.") from None
+            message = f"--metrics must be PORT or HOST:PORT, got {metrics!r}."
+            raise click.UsageError(message) from None
     handler = logging.StreamHandler()
     handler.setFormatter(_Formatter(as_json=target.json))
     logging.basicConfig(level=logging.INFO, handlers=[handler])

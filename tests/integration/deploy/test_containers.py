@@ -54,6 +54,16 @@ def test_the_sidecar_passes_the_schema_and_its_command_parses(kubernetes):
         assert options["metrics"] == f"0.0.0.0:{sidecar[probe]['httpGet']['port']}"
 
 
+def test_the_metrics_of_the_compose_gateway_reach_its_network_and_the_host_alone():
+    text = (ROOT / "cluster-configs" / "container" / "compose.yaml").read_text()
+    service = require("yaml").safe_load(text)["services"]["gateway"]
+    host, port = (
+        gateway.make_context("gateway", service["command"][1:]).params["metrics"].split(":")
+    )
+    assert host == "0.0.0.0"
+    assert f"127.0.0.1:7279:{port}" in service["ports"]
+
+
 def test_the_kustomization_lists_every_manifest(kubernetes):
     (kustomization,) = kubernetes.documents("kustomization.yaml")
     names = {path.name for path in kubernetes.MANIFESTS.iterdir()}

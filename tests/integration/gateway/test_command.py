@@ -71,7 +71,8 @@ def test_a_port_in_use_gives_exit_code_4(tmp_path, options):
         (["--tls", "--listen", "0.0.0.0:0"], "to 0.0.0.0:0 in plain text"),
         (["--tls-curve", "X25519"], "--tls-curve needs resuming, and TLS"),
         (["--tls", "--tls-curve", "round"], "OpenSSL has no curve 'round'"),
-        (["--metrics", "7279"], "--metrics must be HOST:PORT"),
+        (["--metrics", "localhost"], "--metrics must be PORT or HOST:PORT"),
+        (["--metrics", "72790"], "--metrics must be PORT or HOST:PORT"),
     ],
 )
 def test_wrong_options_give_exit_code_2(options, message):
@@ -109,7 +110,7 @@ def test_the_service_of_the_guide_resumes_reports_and_renews_its_certificate(tmp
             manual.environment.update([line.replace("/etc/raftkv", "etc").split("=")])
         ((_, *arguments),) = commands(unit)
         line = shlex.join([sys.executable, "-m", "raftkv", *arguments])
-        line = line.replace(":6379", f":{manual.port}").replace(":7279", f":{port}")
+        line = line.replace(":6379", f":{manual.port}").replace(" 7279", f" {port}")
         gateway = manual.run(
             "gateway",
             f"exec {line} --listen-cert {files}/node.pem --listen-key {files}/node-key.pem",
@@ -117,6 +118,9 @@ def test_the_service_of_the_guide_resumes_reports_and_renews_its_certificate(tmp
         systemd.wait_for("READY", "1")
         systemd.wait_for("STATUS", "ready")
         assert [get(port, path)[0] for path in ("/livez", "/readyz", "/")] == [200, 200, 404]
+        if sys.platform == "linux":
+            # Prometheus connects to another address of the machine.
+            socket.create_connection(("127.0.0.2", port), WAIT_S).close()
         with connect() as store:
             assert store.incr("visits") == 1
             make_certificate()
