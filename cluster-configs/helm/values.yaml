@@ -97,10 +97,11 @@ networkPolicy:
 
 # For the Prometheus operator.
 metrics:
+  # Scrapes the nodes and the gateways, and the sidecars with a PodMonitor.
   serviceMonitor: false
   # They cover every cluster that Prometheus scrapes, so turn them on in one release.
   rules: false
-  # The labels by which Prometheus selects both.
+  # The labels by which Prometheus selects the monitors and the rules.
   labels: {}
 
 # For all objects and pods.

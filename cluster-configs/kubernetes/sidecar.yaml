@@ -33,6 +33,7 @@ spec:
               value: raftkv-0.$(DOMAIN):7001,raftkv-1.$(DOMAIN):7001,raftkv-2.$(DOMAIN):7001
             - {name: RAFTKV_USER, value: gateway}
             - {name: RAFTKV_PASSWORD_FILE, value: /etc/raftkv/secrets/password}
+          # Prometheus finds it by this name; see docs/reference/kubernetes.md#sidecars-without-the-chart.
           ports:
             - {name: gateway-metrics, containerPort: 7279}
           startupProbe:

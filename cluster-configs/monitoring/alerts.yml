@@ -1,5 +1,5 @@
-# Alert rules for raftkv. They need the job and the label that prometheus.yml sets.
-# Critical: writes are refused, or data is at risk. Warning: act before that happens.
+# Alert rules for raftkv. They need the jobs and the label that prometheus.yml sets.
+# Critical: requests fail, or data is at risk. Warning: act before that happens.
 groups:
   - name: raftkv-availability
     rules:
@@ -288,3 +288,55 @@ groups:
           summary: >-
             The archive of {{ $labels.raftkv_cluster }} is too far behind, or there is none.
           runbook: docs/howto/monitor.md#raftkvarchivebehind
+
+  # 45 s outlasts a restart, an election and the switch of a live move. It also outlasts the 30 s
+  # for which Prometheus keeps the last sample of a pod that has left.
+  - name: raftkv-gateways
+    rules:
+      # A pod is a target before its containers start, so a new one gets five minutes to answer.
+      - alert: RaftkvGatewayDown
+        expr: |
+          up{job="raftkv-gateway"} == 0
+          and (
+            max_over_time(up{job="raftkv-gateway"}[5m]) == 1 or up{job="raftkv-gateway"} offset 5m
+          )
+        for: 45s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Gateway {{ $labels.instance }}{{ with $labels.pod }} in pod {{ . }}{{ end }} of
+            {{ $labels.raftkv_cluster }} does not answer.
+          runbook: docs/howto/monitor-gateways.md#raftkvgatewaydown
+
+      - alert: RaftkvGatewayNotReady
+        expr: raftkv_gateway_ready == 0
+        for: 45s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Gateway {{ $labels.instance }}{{ with $labels.pod }} in pod {{ . }}{{ end }} of
+            {{ $labels.raftkv_cluster }} is not ready for clients.
+          runbook: docs/howto/monitor-gateways.md#raftkvgatewaynotready
+
+      # A crash loop may never be down for 45 s. SIGUSR2 keeps the process and its start time.
+      - alert: RaftkvGatewayRestarts
+        expr: changes(process_start_time_seconds{job="raftkv-gateway"}[10m]) > 3
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Gateway {{ $labels.instance }}{{ with $labels.pod }} in pod {{ . }}{{ end }} of
+            {{ $labels.raftkv_cluster }} has restarted {{ $value }} times in ten minutes.
+          runbook: docs/howto/monitor-gateways.md#raftkvgatewayrestarts
+
+      # The Helm chart records raftkv:gateways:expected for its Deployment. Fewer pods than that are
+      # no fault, because they may have been scaled away. A new Deployment gets five minutes.
+      - alert: RaftkvNoGateway
+        expr: |
+          max by (raftkv_cluster) (raftkv:gateways:expected and raftkv:gateways:expected offset 5m)
+          unless on (raftkv_cluster) up{job="raftkv-gateway", raftkv_kind="deployment"} == 1
+        for: 45s
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            No gateway of the Deployment of {{ $labels.raftkv_cluster }} answers.
+          runbook: docs/howto/monitor-gateways.md#raftkvnogateway

@@ -10,12 +10,16 @@ from tests.support.repo import ROOT
 
 
 def test_every_alert_has_a_summary_and_its_section_in_the_manual() -> None:
-    manual = (ROOT / "docs" / "howto" / "monitor.md").read_text()
-    assert re.findall(r"^### (Raftkv\w+)$", manual, re.MULTILINE) == alert_names()
+    sections = [
+        (page, name)
+        for page in ("docs/howto/monitor.md", "docs/howto/monitor-gateways.md")
+        for name in re.findall(r"^### (Raftkv\w+)$", (ROOT / page).read_text(), re.MULTILINE)
+    ]
+    assert [name for _, name in sections] == alert_names()
     rules = (MONITORING / "alerts.yml").read_text().split("- alert: ")[1:]
-    for name, rule in zip(alert_names(), rules, strict=True):
+    for (page, name), rule in zip(sections, rules, strict=True):
         assert "summary: " in rule
-        assert f"runbook: docs/howto/monitor.md#{name.lower()}\n" in rule
+        assert f"runbook: {page}#{name.lower()}\n" in rule
 
 
 def test_the_panels_fill_the_grid_without_overlap() -> None:
@@ -32,3 +36,11 @@ def test_every_query_is_limited_to_the_chosen_cluster() -> None:
         for target in panel.get("targets", ()):
             query = re.sub(r'\w+\{raftkv_cluster="\$cluster"[^}]*\}', "", target["expr"])
             assert not re.search(r"raftkv_|process_|\bup\b", query), panel["title"]
+
+
+def test_series_that_nodes_and_gateways_share_are_selected_by_job() -> None:
+    queries = [one["expr"] for panel in dashboard_panels() for one in panel.get("targets", ())]
+    rules = re.sub(r"(?m)^ *#.*", "", (MONITORING / "alerts.yml").read_text())
+    for text in (*queries, rules):
+        for selector in re.findall(r"\b(?:up|process_\w+)\b(?:\{[^}]*\})?", text):
+            assert 'job="raftkv' in selector

@@ -23,6 +23,16 @@
 {{ dig "port" 6379 (.Values.sidecar | default dict) }}
 {{- end }}
 
+{{- define "raftkv.sidecarMetricsPort" -}}
+{{ include "raftkv.sidecarPort" . | int | add 900 }}
+{{- end }}
+
+{{/* A patch replaces the container and the volume that have the same names. */}}
+{{- define "raftkv.sidecarSuffix" -}}
+{{- $port := include "raftkv.sidecarPort" . | int -}}
+{{ if ne $port 6379 }}-{{ $port }}{{ end }}
+{{- end }}
+
 {{- define "raftkv.secret" -}}
 {{ .Values.existingSecret | default (include "raftkv.name" .) }}
 {{- end }}

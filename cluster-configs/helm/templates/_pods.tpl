@@ -211,9 +211,8 @@ volumeMounts:
 {{/* Without a readiness probe: an election would take every application pod out of service. */}}
 {{- define "raftkv.sidecar" -}}
 {{- $port := include "raftkv.sidecarPort" . | int }}
-{{- $metrics := add $port 900 }}
-{{- /* A patch replaces the container and the volume that have the same names. */}}
-{{- $suffix := eq $port 6379 | ternary "" (printf "-%d" $port) }}
+{{- $metrics := include "raftkv.sidecarMetricsPort" . }}
+{{- $suffix := include "raftkv.sidecarSuffix" . }}
 {{- $volume := print "raftkv-login" $suffix -}}
 spec:
   template:

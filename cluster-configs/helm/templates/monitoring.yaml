@@ -31,7 +31,37 @@ spec:
       relabelings:
         - {action: replace, targetLabel: job, replacement: raftkv-gateway}
         - {action: replace, targetLabel: raftkv_cluster, replacement: {{ quote $cluster }}}
+        - {action: replace, targetLabel: raftkv_kind, replacement: deployment}
     {{- end }}
+---
+{{- $port := include "raftkv.sidecarMetricsPort" . }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "raftkv.monitoringMetadata" (list . "sidecars") | nindent 2 }}
+spec:
+  selector:
+    matchLabels: { {{- $name }}-client: "true"}
+  podMetricsEndpoints:
+    # A sidecar declares no port, so its target begins as the address of its pod.
+    - interval: 15s
+      relabelings:
+        - action: keep
+          sourceLabels: [__meta_kubernetes_pod_container_name]
+          regex: raftkv-gateway{{ include "raftkv.sidecarSuffix" . }}
+        - {action: drop, sourceLabels: [__meta_kubernetes_pod_phase], regex: Succeeded|Failed}
+        - action: replace
+          targetLabel: __address__
+          sourceLabels: [__meta_kubernetes_pod_ip]
+          replacement: "${1}:{{ $port }}"
+        - action: replace
+          targetLabel: __address__
+          sourceLabels: [__meta_kubernetes_pod_ip]
+          regex: "(.*:.*)"
+          replacement: "[${1}]:{{ $port }}"
+        - {action: replace, targetLabel: job, replacement: raftkv-gateway}
+        - {action: replace, targetLabel: raftkv_cluster, replacement: {{ quote $cluster }}}
+        - {action: replace, targetLabel: raftkv_kind, replacement: sidecar}
 {{- end }}
 {{- if .Values.metrics.rules }}
 ---
@@ -45,7 +75,7 @@ spec:
 {{- $hasRules := or .Values.metrics.rules (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1/PrometheusRule") }}
 {{- if and .Values.metrics.serviceMonitor $hasRules }}
 ---
-# A pod without an address is no target, so the alerts must be told how many nodes to expect.
+# A pod without an address is no target, so the alerts must be told how many pods to expect.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -57,4 +87,9 @@ spec:
         - record: raftkv:nodes:expected
           expr: vector({{ .Values.nodes }})
           labels: {raftkv_cluster: {{ quote $cluster }}}
+        {{- if .Values.gateway.enabled }}
+        - record: raftkv:gateways:expected
+          expr: vector({{ .Values.gateway.replicas }})
+          labels: {raftkv_cluster: {{ quote $cluster }}}
+        {{- end }}
 {{- end }}

@@ -79,7 +79,7 @@ COMBINATIONS = {
         "podSpec": {"nodeSelector": {"disk": "ssd"}, "tolerations": [{"operator": "Exists"}]},
     },
 }
-CUSTOM_KINDS = {"Certificate", "PrometheusRule", "ServiceMonitor"}
+CUSTOM_KINDS = {"Certificate", "PodMonitor", "PrometheusRule", "ServiceMonitor"}
 each_combination = pytest.mark.parametrize("name", COMBINATIONS)
 
 
@@ -239,7 +239,8 @@ def test_labels_reach_objects_and_pods_but_nothing_that_cannot_change():
             assert one["metadata"]["labels"]["owner"] == "shop", (kind, name)
             spec = one.get("spec", {})
             assert "owner" not in repr((spec.get("selector"), spec.get("volumeClaimTemplates")))
-    assert objects["ServiceMonitor", "raftkv"]["metadata"]["labels"]["release"] == "prometheus"
+    for monitor in (("ServiceMonitor", "raftkv"), ("PodMonitor", "raftkv-sidecars")):
+        assert objects[monitor]["metadata"]["labels"]["release"] == "prometheus"
     pods = pods_of(objects)
     assert selected({"owner": "shop", "tier": "data"}, pods) == pods.keys() - {"worker"}
 

@@ -324,7 +324,7 @@ class ProfiledGateway(ClusterGateway):
         self.profile.write_text("".join(f"{k} = {json.dumps(v)}\n" for k, v in settings.items()))
 
     def _arguments(self, _overrides):
-        addresses = ["--listen", self.address, "--metrics", self._metrics]
+        addresses = ["--listen", self.address, "--metrics", self.metrics_address]
         return ["gateway", "--profile", str(self.profile), *addresses]
 
 

@@ -1,7 +1,8 @@
 """The alert rules and the dashboard, in a real Prometheus that scrapes two live clusters.
 
 `shop` has three voters, with TLS for clients. `jobs` has two voters and a witness. The faults
-come several at a time, so that the waits for their alerts overlap.
+come several at a time, so that the waits for their alerts overlap. For gateways, see
+test_gateway_alerts.py.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from tests.support.free_ports import free_port
 from tests.support.observe.prometheus import (
     alert_names,
     dashboard_panels,
+    is_about_gateways,
     running_prometheus,
     shortened,
 )
@@ -192,6 +194,8 @@ def check_health(site):
 def check_panels(site):
     for cluster, panel in itertools.product(site.clusters, dashboard_panels()):
         for query in (target["expr"] for target in panel.get("targets", ())):
+            if is_about_gateways(query):
+                continue
             # `jobs` has no TLS, limits, caches or backups.
             if cluster == "shop" or not re.search(
                 "raftkv_tls_|bytes_max|cache|backup|archive", query
@@ -333,7 +337,8 @@ def test_panels_have_data_and_each_alert_fires_on_its_fault_only(site) -> None:
     check_second_cluster(site)
     # A fixed list of targets never shrinks; see tests/integration/deploy/test_chart_alerts.py.
     of_discovery = {"RaftkvNodeMissing", "RaftkvNothingScraped"}
-    assert {f"Raftkv{alert}" for alert, *_ in site.expected} == set(alert_names()) - of_discovery
+    of_nodes = {name for name in alert_names() if "Gateway" not in name}
+    assert {f"Raftkv{alert}" for alert, *_ in site.expected} == of_nodes - of_discovery
     since_health = f"{int(time.monotonic() - healthy_at) + 3}s"
     firing = f'count_over_time(ALERTS{{alertstate="firing"}}[{since_health}])'
     fired = {

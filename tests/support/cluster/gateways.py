@@ -57,12 +57,12 @@ class ClusterGateway(GatewayProcess):
         self.password_file = cluster.directory / f"{name}-password"
         self.password_file.write_text("GATEWAY_PASSWORD\n")
         self.address = str(path) or f"127.0.0.1:{free_port()}"
-        self._metrics = f"127.0.0.1:{free_port()}"
+        self.metrics_address = f"127.0.0.1:{free_port()}"
         self._inside, self._source = inside, source
         if hasattr(cluster, "app"):
             options = ("--cacert", cluster.app.cacert, *options)
         options = (*mode, "--nodes", ",".join(cluster.addresses), "--listen", self.address,
-                   "--metrics", self._metrics, "--user", "gateway",
+                   "--metrics", self.metrics_address, "--user", "gateway",
                    "--password-file", self.password_file, *options)  # fmt: skip
         super().__init__(name, cluster.directory, [*map(str, options)])
 
@@ -118,7 +118,9 @@ class ClusterGateway(GatewayProcess):
         return float(re.search(rf"\nraftkv_gateway_{name} (.*)", self.get("/metrics"))[1])
 
     def get(self, path):
-        with contextlib.closing(http.client.HTTPConnection(self._metrics, timeout=WAIT_S)) as port:
+        with contextlib.closing(
+            http.client.HTTPConnection(self.metrics_address, timeout=WAIT_S)
+        ) as port:
             port.request("GET", path)
             return port.getresponse().read().decode()
 

@@ -12,7 +12,7 @@ import subprocess
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +38,10 @@ def shortened(text: str) -> str:
 
 def dashboard_panels() -> list[dict[str, Any]]:
     return json.loads((MONITORING / "dashboard.json").read_text())["panels"]
+
+
+def is_about_gateways(query: str) -> bool:
+    return re.search("raftkv[-_]gateway", query) is not None
 
 
 def alert_names() -> list[str]:
@@ -72,23 +76,12 @@ class Prometheus:
 
 
 @contextlib.contextmanager
-def running_prometheus(
-    directory: Path, targets: Mapping[str, Sequence[str]]
-) -> Iterator[Prometheus]:
-    """Run Prometheus with the example's targets replaced by `targets`, by cluster name."""
-    program = require_tool("prometheus")
-    config, replaced = re.subn(
-        r"targets: \[(\w+)-.*\]",
-        lambda found: f"targets: {json.dumps(targets[found[1]])}",
-        (MONITORING / "prometheus.yml").read_text(),
-    )
-    assert replaced == config.count("targets:") == len(targets)
-    directory.mkdir()
-    (directory / "prometheus.yml").write_text(shortened(config))
-    (directory / "alerts.yml").write_text(shortened((MONITORING / "alerts.yml").read_text()))
+def serving(directory: Path, config: str) -> Iterator[Prometheus]:
+    """Run Prometheus with a config of the test's own."""
+    (directory / "prometheus.yml").write_text(config)
     address = f"127.0.0.1:{free_port()}"
     command = [
-        program, "--config.file=prometheus.yml", "--storage.tsdb.path=data",
+        require_tool("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=data",
         f"--web.listen-address={address}",
     ]  # fmt: skip
     with (directory / "prometheus.log").open("wb") as log:
@@ -98,3 +91,54 @@ def running_prometheus(
     finally:
         process.kill()
         process.wait(30)
+
+
+def running_prometheus(
+    directory: Path,
+    targets: Mapping[str, Sequence[str]],
+    clock: Callable[[str], str] = shortened,
+) -> contextlib.AbstractContextManager[Prometheus]:
+    """Run Prometheus with the shipped files. With `clock=str`, their durations stay.
+
+    `targets` replaces the example's lists, by the first word of their host names: `shop` and `jobs`
+    for the nodes, `web` and `worker` for their gateways. The other lists become empty.
+    """
+    config, replaced = re.subn(
+        r"targets: \[(\w+)-.*\]",
+        lambda found: f"targets: {json.dumps(targets.get(found[1], []))}",
+        (MONITORING / "prometheus.yml").read_text(),
+    )
+    assert replaced == config.count("targets:")
+    assert config.count("targets: []") == replaced - len(targets)
+    directory.mkdir()
+    (directory / "alerts.yml").write_text(clock((MONITORING / "alerts.yml").read_text()))
+    return serving(directory, clock(config))
+
+
+def check_rules(
+    directory: Path, rules: str, series: Iterable[Mapping[str, str]], *checks: Mapping[str, Any]
+) -> None:
+    """Have promtool evaluate rules on samples that are 15 s apart, and check some queries."""
+    case = {"interval": "15s", "input_series": list(series), "promql_expr_test": checks}
+    test = {"rule_files": ["rules.yml"], "evaluation_interval": "15s", "tests": [case]}
+    (directory / "rules.yml").write_text(rules)
+    (directory / "test.yml").write_text(json.dumps(test))
+    done = subprocess.run(
+        [require_tool("promtool"), "test", "rules", "test.yml"],
+        cwd=directory, capture_output=True, text=True, timeout=60, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def critical_alerts(until_s: int, expected: Iterable[tuple[str, str]]) -> dict[str, Any]:
+    """Return the check that only these alerts have fired so far. Each comes with its cluster."""
+    labels = '{{alertname="Raftkv{}",severity="critical",raftkv_cluster="{}"}}'
+    fired = 'max_over_time(ALERTS{alertstate="firing"}[1h])'
+    return {
+        "expr": f"group by (alertname, severity, raftkv_cluster) ({fired})",
+        "eval_time": f"{until_s}s",
+        "exp_samples": [
+            {"labels": labels.format(*one).replace(',raftkv_cluster=""', ""), "value": 1}
+            for one in expected
+        ],
+    }
