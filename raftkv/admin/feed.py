@@ -3,7 +3,7 @@
 The view is rebuilt once per update interval and shared by all browsers. `beat` numbers the views,
 `change` is the difference from the previous view, and `snapshot` is the whole view. The samples of
 the last minutes are sent only in `opening`, and after missed ones have arrived: a page extends its
-charts from the reports.
+charts from the reports. Every message has the `verdict` of `raftkv.health` on the whole view.
 
 Invariants: applying change N+1 to view N gives view N+1; events are bounded, and each is sent once.
 """
@@ -16,9 +16,11 @@ from typing import Any, Final
 
 import msgspec
 
+from raftkv.admin.health_facts import Entries, facts_of
 from raftkv.admin.peer_reports import Peer, ReportExchange
 from raftkv.admin.reports import NodeReport
 from raftkv.admin.sample_exchange import SampleExchange
+from raftkv.health.verdict import Verdict, judge
 from raftkv.observe.event_log import RecordedEvent
 from raftkv.resp.busy_probe import Busy
 from raftkv.types import NodeId
@@ -35,16 +37,6 @@ MISSED_BEATS_MAX: Final = 40
 
 _ENCODER = msgspec.json.Encoder()
 _PARTS = msgspec.json.Decoder(dict[str, msgspec.Raw])
-
-
-def message_within(message: bytes, databases: Databases) -> bytes:
-    """Return a snapshot or a change as a user of these databases sees it."""
-    if databases is None:
-        return message
-    parts = _PARTS.decode(message)
-    reports = msgspec.json.decode(parts["nodes"])
-    nodes = {name: one and report_within(one, databases) for name, one in reports.items()}
-    return _ENCODER.encode({**parts, "nodes": nodes})
 
 
 def changes_between(
@@ -106,6 +98,9 @@ class Feed:
         self._process = 0
         self._last_event = 0
         self._heard_ms: dict[str, int] = {}
+        self._differed_ms: dict[str, int] = {}
+        self._began_s = 0.0
+        self._verdicts: dict[Databases, Verdict | None] = {}
         exchange.on_events = self._take_events
 
     def ask(self, origins: Sequence[str]) -> None:
@@ -134,7 +129,9 @@ class Feed:
                 peer = self._exchange.peers.get(NodeId(member.id)) or Peer()
                 nodes[member.id] = self._peer_entry(member.id, peer, links.get(member.id, ""))
         changes = changes_between(self._nodes, nodes)
-        self._nodes = nodes
+        self._nodes, self._verdicts = nodes, {}
+        if not self.beat:
+            self._began_s = self._monotonic_s()
         self.beat += 1
         self._opening = b""
         events, self._new_events = self._new_events, []
@@ -151,7 +148,18 @@ class Feed:
             name: {"busy": busy._asdict() if entry["reach"] == "self" else None}
             for name, entry in self._nodes.items()
         }
-        return self._message("change", nodes, [])
+        view = {name: entry | nodes[name] for name, entry in self._nodes.items()}
+        # All users get the same message.
+        return self._message("change", nodes, [], verdict=self._judge(view, frozenset()))
+
+    def within(self, message: bytes, databases: Databases) -> bytes:
+        """Return the latest snapshot or change as a user of these databases sees it."""
+        if databases is None:
+            return message
+        parts = _PARTS.decode(message)
+        reports = msgspec.json.decode(parts["nodes"])
+        nodes = {name: one and report_within(one, databases) for name, one in reports.items()}
+        return _ENCODER.encode({**parts, "nodes": nodes, "verdict": self._verdict(databases)})
 
     def opening(self) -> bytes:
         """Return the latest cluster view in full, with the samples of the last minutes."""
@@ -176,12 +184,28 @@ class Feed:
         self._events.clear()
         self._new_events = []
         self._process = self._last_event = 0
-        self._heard_ms = {}
+        self._heard_ms, self._differed_ms, self._verdicts = {}, {}, {}
         self._exchange.forget()
 
+    def _verdict(self, databases: Databases) -> Verdict | None:
+        if databases not in self._verdicts:
+            self._verdicts[databases] = self._judge(self._nodes, databases)
+        return self._verdicts[databases]
+
+    def _judge(self, view: Entries, databases: Databases) -> Verdict | None:
+        """Return the verdict on a view; None while the first reports are on their way."""
+        is_early = self._monotonic_s() - self._began_s < SILENT_S
+        is_awaited = any(entry["reach"] == "asked" for entry in view.values())
+        if self._own is None or not view or (is_early and is_awaited):
+            return None
+        if databases is not None:
+            view = {name: report_within(dict(entry), databases) for name, entry in view.items()}
+        return judge(facts_of(view, self._own.id, self._differed_ms))
+
     def _message(
-        self, kind: str, nodes: object, events: object, *, with_samples: bool = False
-    ) -> bytes:
+        self, kind: str, nodes: object, events: object, *, with_samples: bool = False,
+        verdict: Verdict | None = None,
+    ) -> bytes:  # fmt: skip
         samples = {"series": self._samples.everything()} if with_samples else {}
         return _ENCODER.encode(
             {
@@ -192,6 +216,7 @@ class Feed:
                 "node": self._own.id if self._own is not None else "",
                 "nodes": nodes,
                 "events": events,
+                "verdict": verdict or self._verdict(None),
                 **samples,
             }
         )
@@ -240,5 +265,7 @@ class Feed:
                 "name": event.name,
                 "fields": event.fields,
             }
+            if event.name in ("state_differs", "state_diverged"):
+                self._differed_ms[str(event.fields.get("peer", report.id))] = event.at_ms
             self._events.append(entry)
             self._new_events.append(entry)

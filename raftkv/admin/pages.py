@@ -29,7 +29,7 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from raftkv.admin.feed import MISSED_BEATS_MAX, message_within
+from raftkv.admin.feed import MISSED_BEATS_MAX
 from raftkv.admin.login import AdminAccess, AdminAuthenticator, let_in
 from raftkv.admin.origin_check import CONTENT_POLICY, is_own_host, is_own_origin, is_served_at
 from raftkv.admin.peer_reports import ORIGINS_MAX
@@ -81,6 +81,9 @@ class ClusterView(Protocol):
 
     def opening(self) -> bytes:
         """Return the same as `snapshot`, and whatever else a page needs to know of the past."""
+
+    def within(self, message: bytes, databases: Databases) -> bytes:
+        """Return one of these messages as a user of these databases sees it."""
 
     def clear(self) -> None:
         """Drop all state; called when the last browser disconnects."""
@@ -322,7 +325,7 @@ class LivePages:
                     message = feed.snapshot() if missed else feed.change
                 page.beat, shown = feed.beat, databases
                 async with asyncio.timeout(SEND_S_MAX):
-                    await page.socket.send_str(message_within(message, databases).decode())
+                    await page.socket.send_str(feed.within(message, databases).decode())
         await self._close_socket(page.socket, WSCloseCode.TRY_AGAIN_LATER)
 
     def interject(self, message: bytes) -> None:

@@ -13,6 +13,7 @@ import click
 
 from raftkv.cli import terminal
 from raftkv.client.protocol import Login, parse_login
+from raftkv.health.note import Note
 
 if TYPE_CHECKING:
     from raftkv import Client
@@ -143,7 +144,7 @@ class Target:
         else:
             terminal.echo_value(value)
 
-    def fail(self, error: BaseException, causes: Sequence[terminal.Note] = ()) -> NoReturn:
+    def fail(self, error: BaseException, causes: Sequence[Note] = ()) -> NoReturn:
         """Print an error and exit with the matching exit code."""
         terminal.echo_error(error, as_json_line=self.json, causes=causes)
         raise SystemExit(terminal.exit_code_of(error))

@@ -10,27 +10,18 @@ import re
 import sys
 import textwrap
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import click
 
 from raftkv.encoding.text import as_json, error_json, printable
 from raftkv.errors import IndefiniteError, RaftKvError
+from raftkv.health.note import Note
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_IN_USE = 4
 EXIT_UNKNOWN = 5
-
-
-class Note(NamedTuple):
-    """A finding for the operator, and what to do about it."""
-
-    text: str
-    remedy: str = ""
-
-    def as_json(self) -> dict[str, str | None]:
-        return {"message": self.text, "remedy": self.remedy or None}
 
 
 def is_terminal() -> bool:

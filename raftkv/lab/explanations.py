@@ -6,10 +6,11 @@ report the uncommitted ones that a node discarded.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from raftkv.client.status import NodeStatus
+from raftkv.health.verdict import Verdict
 
 # Maximum number of log indexes whose term is remembered.
 _INDEXES_MAX = 50_000
@@ -52,44 +53,13 @@ def explain_election(
     )
 
 
-def explain_availability(
-    names: Sequence[str],
-    leader: str,
-    is_working: Callable[[str], bool],
-    is_linked: Callable[[str, str], bool],
-) -> str:
-    """Explain whether the cluster can still accept writes.
-
-    Args:
-        names: Ids of all voters.
-        leader: The current or last leader; may be empty.
-        is_working: Whether a node is running and not frozen.
-        is_linked: Whether two nodes can reach each other.
-    """
-    majority = len(names) // 2 + 1
-    working = [name for name in names if is_working(name)]
-    sides = {
-        name: [other for other in working if other == name or is_linked(name, other)]
-        for name in working
-    }
-    if leader in sides and len(sides[leader]) >= majority:
-        others = [name for name in sides[leader] if name != leader]
-        if len(sides[leader]) == len(names):
-            return f"{leader} is the leader and reaches all nodes."
-        return (
-            f"{leader} is the leader and still reaches {join_names(others)}: "
-            f"{len(sides[leader])} of {len(names)} are a majority, so writes continue."
-        )
-    largest = max(sides.values(), key=len, default=[])
-    if len(largest) >= majority:
-        return (
-            f"{join_names(largest)} still reach each other: {len(largest)} of {len(names)} "
-            "are a majority and will elect a new leader. Until then, writes wait."
-        )
-    return (
-        f"No node reaches a majority ({majority} of {len(names)}), so no write is acknowledged "
-        "until one does. Earlier acknowledged writes are safe on disk."
-    )
+def explain_verdict(verdict: Verdict) -> str:
+    """Explain whether the cluster still takes writes."""
+    if verdict.problem:
+        return f"Writes stop: {verdict.problem}. {verdict.outlook}".strip()
+    others = verdict.majority[1:]
+    stores = f" and stores its writes on {join_names(others)} too" if others else ""
+    return f"{verdict.leader} is the leader{stores}, so writes continue. {verdict.outlook}"
 
 
 class TruncationTracker:

@@ -15,7 +15,9 @@ from typing import NamedTuple, Protocol
 from raftkv.errors import RaftKvError
 from raftkv.lab import faults
 from raftkv.lab.cluster import LabCluster, LabNode
-from raftkv.lab.explanations import explain_availability
+from raftkv.lab.explanations import explain_verdict
+from raftkv.lab.reports import Reports
+from raftkv.lab.verdicts import judge_lab
 
 SLOW_S = 0.1
 CLOCK_AHEAD_MS = 3_600_000
@@ -41,9 +43,9 @@ class NodeFault(NamedTuple):
     Attributes:
         hold: Returns the context manager that injects the fault.
         inject_text: Text on injection; `{who}` is the node id, marked if it is the leader.
-        why: How the cluster reacts; empty if that depends on the remaining nodes.
+        why: What the fault does in any state of the cluster; may be empty.
         revert_text: Text on recovery; `{node}` is the node id.
-        why_leader: Replaces `why` if the target is the leader.
+        why_leader: Replaces `why` and the verdict if the target is the leader.
     """
 
     hold: Callable[[LabCluster, LabNode], AbstractContextManager[None]]
@@ -75,7 +77,7 @@ NODE_FAULTS = {
         lambda _cluster, node: faults.full_disks([node]),
         "the disk of {who} is full",
         "Once its log is out of space, it refuses new entries and keeps the old ones. It still "
-        "votes, the others form a majority without it, and it catches up when space is freed.",
+        "votes, and it catches up when space is freed.",
         "{node} has disk space again",
         "Every write goes to the leader's log first. Before that is out of space, it hands over "
         "to a node that has room. If there is none, writes fail with a definite error.",
@@ -95,14 +97,20 @@ class ManualFaults:
 
     Args:
         cluster: A running cluster.
+        reports: Its nodes' reports.
         narrator: Receives the narration.
         fill_logs: Uses up the logs' preallocated space; otherwise a full disk would take minutes to
             have an effect.
     """
 
     def __init__(
-        self, cluster: LabCluster, narrator: EventSink, fill_logs: Callable[[], None]
+        self,
+        cluster: LabCluster,
+        reports: Reports,
+        narrator: EventSink,
+        fill_logs: Callable[[], None],
     ) -> None:
+        self._reports = reports
         self._cluster = cluster
         self._fill_logs = fill_logs
         self._narrator = narrator
@@ -128,13 +136,13 @@ class ManualFaults:
         leader = self._cluster.leader
         is_leader = leader is not None and leader.id == name
         who = f"{name}, the leader," if is_leader else name
-        why = (is_leader and fault.why_leader) or fault.why
         self._narrator.report_event("hurt", fault.inject_text.format(who=who))
         self._hold((kind, name), fault.hold(self._cluster, node))
         if kind == "kill" and ("freeze", name) in self._active:
             # The freeze ended with the process.
             self._release(("freeze", name))
-        self._narrator.explain(why or self._explain_availability())
+        why = f"{fault.why} {self._explain_availability()}".strip()
+        self._narrator.explain((is_leader and fault.why_leader) or why)
         if kind == "disk":
             self._fill_logs()
 
@@ -224,13 +232,4 @@ class ManualFaults:
         return names[0], names[1]
 
     def _explain_availability(self) -> str:
-        cluster = self._cluster
-        working = {node.id for node in cluster.nodes if node.can_respond()}
-        links = cluster.links
-        cut = {frozenset(one) for one in links.directions if links.is_cut(one)}
-        return explain_availability(
-            [node.id for node in cluster.voters],
-            cluster.leader.id if cluster.leader is not None else "",
-            working.__contains__,
-            lambda one, other: frozenset((one, other)) not in cut,
-        )
+        return explain_verdict(judge_lab(self._cluster, self._reports, is_forecast=True))

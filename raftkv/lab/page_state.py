@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from raftkv.admin.feed import EVENTS_MAX, FORMAT, changes_between
+from raftkv.health.verdict import Verdict
 from raftkv.lab.checker import WriteOutcome
 from raftkv.lab.cluster import LabCluster, LabNode
 from raftkv.lab.load import LabLoad, now_us
@@ -24,11 +25,15 @@ from raftkv.lab.manual_faults import CLOCK_AHEAD_MS
 from raftkv.lab.narration import Narration
 from raftkv.lab.replay_file import Recording
 from raftkv.lab.reports import Reports
+from raftkv.lab.verdicts import judge_lab
 from raftkv.lab.web_control import WebControl
+from raftkv.types.own_databases import Databases
 
 # The history and the store keep growing, so the clients are throttled once no page has been open
 # for this long.
 FORGOTTEN_S: Final = 600.0
+# A shorter time without an acknowledged write is no problem.
+_PAUSE_MS: Final = 1000
 _PULSE_SLICES: Final = 60
 _PULSE_SLICE_US: Final = 250_000
 # An event this far in the future was stamped by a clock with an injected offset.
@@ -71,6 +76,7 @@ class LabPageState:
         self._recording = recording
         self._nodes: dict[str, dict[str, Any]] = {}
         self._lab: dict[str, Any] = {}
+        self._verdict: Verdict | None = None
         self._events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._heard_ms: dict[str, int] = {}
         # When a browser last had the page open.
@@ -94,6 +100,7 @@ class LabPageState:
         """Compute the page's next state and record its difference from the previous one."""
         nodes = {node.id: self._entry(node) for node in self._cluster.nodes}
         lab = self._state()
+        self._verdict = judge_lab(self._cluster, self._reports, write_error=self._write_error(lab))
         changed = {key: value for key, value in lab.items() if self._lab.get(key) != value}
         events = [self._correct_time(event) for event in self._reports.take_events()]
         self._events.extend(events)
@@ -114,29 +121,34 @@ class LabPageState:
         """Return the same as `snapshot`: the lab's charts begin when its page is opened."""
         return self.snapshot()
 
+    def within(self, message: bytes, databases: Databases) -> bytes:
+        """Return the message unchanged, because the lab has no users."""
+        return message
+
+    @staticmethod
+    def _write_error(lab: dict[str, Any]) -> str | None:
+        """Return what the lab's own writes say against the cluster's health."""
+        if lab["silent_ms"] <= _PAUSE_MS:
+            return None
+        return f"no write has been acknowledged for {lab['silent_ms'] // 1000} s"
+
     def _message(self, kind: str, nodes: object, events: object, lab: object) -> bytes:
         return _ENCODER.encode({
             "kind": kind, "format": FORMAT, "beat": self.beat, "at_ms": _wall_ms(), "node": "lab",
-            "nodes": nodes, "events": events, "lab": lab,
+            "nodes": nodes, "events": events, "lab": lab, "verdict": self._verdict,
         })  # fmt: skip
 
     def _entry(self, node: LabNode) -> dict[str, Any]:
         """Return a node's entry in the format of `admin.feed`."""
-        latest = self._reports.latest[node.id]
-        reach = latest.reach
-        if node.is_paused:
-            reach = "silent"
+        latest, entry = self._reports.latest[node.id], self._reports.entry(node)
         heard_ms = 0
-        if reach != "answers" and latest.report:
+        if entry["reach"] != "answers" and latest.report:
             heard_ms = self._heard_ms.setdefault(
                 node.id, _wall_ms() - round(1000 * (time.monotonic() - latest.heard_s))
             )
         else:
             self._heard_ms.pop(node.id, None)
-        return {
-            **latest.report, "id": node.id, "known": bool(latest.report), "reach": reach,
-            "heard_ms": heard_ms, "round_trip_ms": None,
-        }  # fmt: skip
+        return {**entry, "heard_ms": heard_ms, "round_trip_ms": None}
 
     @staticmethod
     def _correct_time(event: dict[str, Any]) -> dict[str, Any]:

@@ -68,6 +68,12 @@ class Reports:
         # Last event number by process, because a new connection resends all events.
         self._last_events: dict[str, int] = {}
 
+    def entry(self, node: LabNode) -> dict[str, Any]:
+        """Return a node's latest report, with its `reach` as in `admin.feed`."""
+        latest = self.latest[node.id]
+        reach = "down" if not node.is_running else "silent" if node.is_paused else latest.reach
+        return {**latest.report, "id": node.id, "known": bool(latest.report), "reach": reach}
+
     def take_events(self) -> list[dict[str, Any]]:
         """Return the events since the last call."""
         events, self._events = self._events, []

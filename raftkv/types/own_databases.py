@@ -41,9 +41,11 @@ def report_within(report: dict[str, Any], databases: frozenset[int]) -> dict[str
     }
     if 0 not in databases:
         fields |= {"search_indexes": [], "search_index_count": 0}
-    # That text covers all databases. The page finds the same from their figures.
-    hidden = (*_hidden(databases), "database_limit")
+    hidden = _hidden(databases)
     warnings = dict(report.get("warnings", {}))
+    own = tuple(f"database {db} " for db in databases)
+    limits = warnings.get("database_limit", "").split("; ")
+    warnings["database_limit"] = "; ".join(text for text in limits if text.startswith(own))
     fenced = map(int, re.findall(r"\d+", warnings.get("fence", "")))
     warnings["fence"] = fence_text([db for db in fenced if db in databases])
     fields["warnings"] = {

@@ -16,7 +16,6 @@ from raftkv.cli.diagnosis import causes, findings
 from raftkv.cli.diagnosis.causes import Cause
 from raftkv.cli.diagnosis.survey import survey
 from raftkv.cli.target import Target
-from raftkv.cli.terminal import Note
 from raftkv.errors import (
     CommandError,
     ConnectFailedError,
@@ -24,6 +23,8 @@ from raftkv.errors import (
     DeadlineExceededError,
     NoLeaderError,
 )
+from raftkv.health.findings import absences, conflicts, leaderless
+from raftkv.health.note import Note
 
 EXAMINE_S_MAX: Final = 3.0
 # With less time, healthy nodes would be blamed.
@@ -49,6 +50,7 @@ def advice(error: BaseException, target: Target) -> list[Note]:
 
 def _examined(target: Target) -> list[Note]:
     found = survey(target, longest_s=min(max(target.deadline_s, _EXAMINE_S_MIN), EXAMINE_S_MAX))
+    facts = findings.facts_of(found)
     # The command may not need the permission to see a node's status.
     nodes = [
         node
@@ -56,8 +58,8 @@ def _examined(target: Target) -> list[Note]:
         if node.failure is None or node.failure.cause is not Cause.NO_PERMISSION
     ]
     return [
-        *findings.conflicts(found),
-        *findings.failures(replace(found, nodes=nodes), target),
-        *findings.leaderless(found),
+        *conflicts(facts),
+        *absences(findings.facts_of(replace(found, nodes=nodes), target)),
+        *leaderless(facts),
         *findings.strays(found, target),
     ]

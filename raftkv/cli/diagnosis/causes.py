@@ -7,8 +7,8 @@ import errno
 import socket
 from typing import NamedTuple
 
+from raftkv.health.facts import busy_absence
 from raftkv.resp.busy_probe import Busy, decode_busy_reply
-from raftkv.types import duration_text
 
 
 class Cause(enum.Enum):
@@ -42,12 +42,7 @@ class Cause(enum.Enum):
         "The process is paused or overloaded, or its disk hangs. On its machine, see "
         "`journalctl -u raftkv`.",
     )
-    BUSY = (
-        "busy",
-        "busy with one command",
-        "Its log names the command, which fails at its time limit. To stop it sooner, give "
-        "`raftkv busy --stop` the address of another node.",
-    )
+    BUSY = ("busy", "busy with one command", "`raftkv busy` shows it.")
     RECOVERING = (
         "loading",
         "the node is loading its data",
@@ -182,7 +177,7 @@ class ProbeFailure(NamedTuple):
     @property
     def text(self) -> str:
         if self.busy is not None:
-            return f"busy for {duration_text(self.busy.duration_ms // 1000)} with one command"
+            return busy_absence(self.busy).text
         return f"{self.cause.text} ({self.detail})" if self.detail else self.cause.text
 
 

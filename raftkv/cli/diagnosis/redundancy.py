@@ -2,31 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from raftkv.cli.diagnosis import findings
 from raftkv.cli.diagnosis.probe import ProbeResult
 from raftkv.cli.diagnosis.survey import Survey
 from raftkv.encoding.text import count_of
+from raftkv.health.availability import TIMING_OUT_MS, why_not_counted
 from raftkv.types.disk_speed import UNREPORTED_MS, is_much_slower
-
-# A write may wait for two syncs, and by default times out after 4 s.
-_TIMING_OUT_MS: Final = 2000
-
-
-def _why_not_counted(node: ProbeResult, leader: ProbeResult) -> str:
-    status = node.status
-    if node.failure is not None:
-        return node.failure.text
-    if status.leader_id != leader.status.node_id:
-        return f"not following the leader {leader.status.node_id}"
-    if not status.fields.get("admitted", 1):
-        return "the new disk does not count yet"
-    if status.fields.get("disk_full"):
-        return "the disk is full"
-    if str(status.fields.get("damage_warning")).startswith("repairing"):
-        return "repairing its files"
-    return ""
 
 
 def _why_behind(node: ProbeResult, goal_index: int, synced_index: int) -> str:
@@ -54,7 +35,7 @@ def _why_slower_without_one(survey: Survey) -> str:
     if len(times) <= quorum:
         return ""
     (present_ms, _), (next_ms, node_id) = times[quorum - 1 : quorum + 1]
-    is_worse = is_much_slower(next_ms, present_ms) or present_ms < _TIMING_OUT_MS <= next_ms
+    is_worse = is_much_slower(next_ms, present_ms) or present_ms < TIMING_OUT_MS <= next_ms
     if reported.get(node_id) is None or not is_worse:
         return ""
     return f"{node_id}: its disk is slow, and writes would wait {next_ms} ms for each of its syncs"
@@ -89,14 +70,14 @@ def why_not_whole(survey: Survey, goal_index: int, synced_index: int = 0) -> str
     Every member must count, have applied the log up to `goal_index`, and have synced it up to
     `synced_index`.
     """
-    leader = survey.leader
-    if leader is None or survey.conflict:
+    facts, leader = findings.facts_of(survey), survey.leader
+    if leader is None or facts.leader is None or survey.conflict:
         return findings.headline(survey)[0]
     if len(survey.nodes) < leader.status.fields.get("members", 0):
         return "some members are unknown; name all in --nodes, or allow +raft|members"
-    for node in survey.nodes:
-        if why := _why_not_counted(node, leader):
-            return f"{node.status.node_id or node.status.address}: {why}"
+    for one in facts.nodes:
+        if why := why_not_counted(one, facts.leader):
+            return f"{one.id or one.address}: {why}"
     for status in survey.statuses:
         # The links that are open stay, but a restarted node could open none.
         if " has expired: " in (why := str(status.fields.get("certificate_warning"))):
@@ -111,16 +92,15 @@ def why_not_whole(survey: Survey, goal_index: int, synced_index: int = 0) -> str
 
 def why_not_replaceable(survey: Survey, node_id: str) -> str:
     """Return why a member must not get an empty disk now, or an empty string."""
-    leader = survey.leader
-    if leader is None or survey.conflict:
+    facts = findings.facts_of(survey)
+    if facts.leader is None or survey.conflict:
         return findings.headline(survey)[0]
     nodes = {node.status.node_id: node for node in survey.nodes}
     if node_id not in nodes:
         return f"{node_id} is not a member"
     if (failure := nodes[node_id].failure) is None or failure.cause.role in ("busy", "loading"):
         return f"{node_id} still runs; stop it first"
-    voters = [str(member["id"]) for member in survey.members if member.get("voter")]
-    healthy = [voter for voter in voters if not _why_not_counted(nodes[voter], leader)]
-    if 2 * len(healthy) <= len(voters):
-        return f"only {len(healthy)} of the {len(voters)} voters are healthy"
+    healthy = [voter for voter in facts.voters if not why_not_counted(voter, facts.leader)]
+    if len(healthy) < facts.quorum:
+        return f"only {len(healthy)} of the {len(facts.voters)} voters are healthy"
     return ""

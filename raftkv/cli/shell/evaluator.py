@@ -18,6 +18,7 @@ from raftkv.cli.replies import coloured, render, uncoloured
 from raftkv.cli.shell.command_help import CommandHelp
 from raftkv.client.protocol import decode_text, encode_text
 from raftkv.errors import CommandError, IndefiniteError, RaftKvError
+from raftkv.health.note import Note
 from raftkv.resp.inline import UnbalancedQuotesError, split_inline
 
 # Replies that took longer are shown with their time.
@@ -117,7 +118,7 @@ class Shell:
         else:
             terminal.echo_error(error, causes=self._advice(error))
 
-    def _advice(self, error: RaftKvError) -> list[terminal.Note]:
+    def _advice(self, error: RaftKvError) -> list[Note]:
         """Explain only the first error of each kind, so that a long script is not slowed down."""
         kind = error.code if isinstance(error, CommandError) else type(error).__name__
         if kind in self._advised:

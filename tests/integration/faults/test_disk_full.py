@@ -11,14 +11,13 @@ import contextlib
 import os
 import re
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts
+from raftkv.deploy.cluster_files import RoleCounts
 from tests.support.cluster.processes import (
     SMALL_SEGMENTS,
     WAIT_S,
@@ -26,8 +25,8 @@ from tests.support.cluster.processes import (
     RealCluster,
     run_raftkv,
 )
-from tests.support.cluster.stalls import STEADY, wait_for_log
-from tests.support.cluster.tmpfs import mount
+from tests.support.cluster.stalls import wait_for_log
+from tests.support.cluster.tmpfs import ballast, fill_disk, on_small_disks
 from tests.support.cluster.wire import ReplyError, Wire
 from tests.support.cluster.writers import fill, read_all
 
@@ -56,21 +55,6 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
         yield cluster
 
 
-@contextlib.contextmanager
-def on_small_disks(
-    directory: Path, overrides: tuple[str, ...], disk_bytes: int, roles: RoleCounts = ALL_VOTERS
-) -> Iterator[RealCluster]:
-    with contextlib.ExitStack() as stack:
-        cluster = RealCluster(directory, overrides=(*STEADY, *overrides), roles=roles)
-        mounted: list[Path] = []
-        stack.callback(lambda: [subprocess.run(["umount", str(path)]) for path in mounted])
-        stack.enter_context(cluster)
-        for node in cluster.nodes:
-            mount(node.data_dir, disk_bytes)
-            mounted.append(node.data_dir)
-        yield cluster
-
-
 @pytest.fixture
 def cluster(running: RealCluster) -> Iterator[RealCluster]:
     for node in running.nodes:
@@ -88,17 +72,6 @@ def cluster(running: RealCluster) -> Iterator[RealCluster]:
     yield running
     for node in running.nodes:
         ballast(node).unlink(missing_ok=True)
-
-
-def ballast(node: ClusterNode) -> Path:
-    return node.data_dir / "ballast"
-
-
-def fill_disk(node: ClusterNode) -> None:
-    """Take every byte that is left."""
-    with ballast(node).open("wb", buffering=0) as file, contextlib.suppress(OSError):
-        while True:
-            file.write(b"\1" * 4096)
 
 
 def write_until_refused(node: ClusterNode) -> tuple[dict[str, bytes], list[str]]:

@@ -60,7 +60,7 @@ def test_a_cut_link_is_explained_checked_and_replayed_from_the_saved_run(
     story = page.get_by_role("log")
     by_click, by_key = cables_of(page, leader)
     by_click.click()
-    story.get_by_text(f"{leader} is the leader and still reaches").wait_for()
+    story.get_by_text(f"{leader} is the leader and stores its writes on").wait_for()
     by_key.press("Enter")
     headline(page, f"The cluster is available without {leader}")
     reason = rf"{leader} led term \d+ and is cut off: it has entries up to [\d,]+"

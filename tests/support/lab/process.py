@@ -47,6 +47,17 @@ class Lab:
         assert found is not None, f"no {event}"
         return found
 
+    @contextlib.contextmanager
+    def draining(self) -> Iterator[None]:
+        """Discard the events, so that a full pipe does not stop a long run; then kill the lab."""
+        reader = threading.Thread(target=lambda: list(self.events()))
+        reader.start()
+        try:
+            yield
+        finally:
+            self.process.kill()
+            reader.join()
+
     def end(self) -> tuple[int, list[dict[str, Any]]]:
         """Wait for the lab to exit; return the exit code and the remaining events."""
         left = list(self.events())

@@ -7,7 +7,6 @@ from typing import Any
 from raftkv.client.status import NodeStatus
 from raftkv.lab.explanations import (
     TruncationTracker,
-    explain_availability,
     explain_election,
     join_names,
 )
@@ -51,24 +50,6 @@ def test_nothing_is_said_of_an_old_leader_that_is_gone() -> None:
     statuses = {"n1": None, "n2": status("leader", 5, 9, 9), "n3": None}
     assert explain_election("n2", statuses) == explain_election("n2", statuses, "n1")
     assert "cut off" not in explain_election("n2", statuses)
-
-
-def outlook(leader: str, *, down: str = "", cut: tuple[str, ...] = ()) -> str:
-    return explain_availability(
-        NAMES,
-        leader,
-        lambda name: name not in down,
-        lambda one, other: "".join(sorted((one, other))) not in cut,
-    )
-
-
-def test_the_outlook_says_which_nodes_still_form_a_majority() -> None:
-    assert outlook("n1") == "n1 is the leader and reaches all nodes."
-    assert outlook("n1", cut=("n1n2",)).startswith("n1 is the leader and still reaches n3: 2 of 3")
-    assert outlook("n1", cut=("n1n2", "n1n3")).startswith("n2 and n3 still reach each other")
-    assert outlook("", down="n1").startswith("n2 and n3 still reach each other")
-    assert outlook("n1", down="n2 n3").startswith("No node reaches a majority (2 of 3)")
-    assert outlook("n1", cut=("n1n2", "n1n3", "n2n3")).startswith("No node reaches a majority")
 
 
 def log(first: int, terms: list[int], commit_index: int) -> dict[str, Any]:

@@ -33,6 +33,9 @@ class FakePicture:
 
     opening = snapshot
 
+    def within(self, message, databases):
+        return message
+
     def clear(self) -> None:
         pass
 

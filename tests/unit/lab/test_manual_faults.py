@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from raftkv.lab.manual_faults import SLOW_S, ManualFaults, RefusedError
+from raftkv.lab.reports import Reports
 from tests.support.lab.fakes import FakeLinks, FakeProcess, FaultyNode
+from tests.support.observe.views import view
 
 
 class Told:
@@ -37,7 +39,12 @@ def told() -> Told:
 
 @pytest.fixture
 def manual_faults(cluster: Any, told: Told) -> ManualFaults:
-    return ManualFaults(cluster, told, lambda: told.lines.append("filled"))
+    reports = Reports(cluster.nodes)
+    for name, entry in view(3).items():
+        reports._take(name, reports.latest[name], {
+            "format": 1, "node": name, "nodes": {name: entry}, "events": [],
+        })  # fmt: skip
+    return ManualFaults(cluster, reports, told, lambda: told.lines.append("filled"))
 
 
 def test_a_cable_is_cut_in_both_directions_and_mended(
@@ -46,7 +53,7 @@ def test_a_cable_is_cut_in_both_directions_and_mended(
     manual_faults.cut("n2", "n1")
     assert cluster.links.closed == {("n1", "n2"), ("n2", "n1")}
     assert told.lines[0] == "hurt: the link between n1 and n2 is cut"
-    assert told.lines[1].startswith("n1 is the leader and still reaches n3")
+    assert told.lines[1].startswith("n1 is the leader and stores its writes on n3 too")
     with pytest.raises(RefusedError, match="already cut"):
         manual_faults.cut("n1", "n2")
     manual_faults.restore("n1", "n2")
@@ -61,7 +68,7 @@ def test_a_kill_is_reported_with_the_former_role_of_the_node(
     manual_faults.inject("kill", "n1")
     assert not cluster.nodes[0].is_running
     assert told.lines[0] == "hurt: n1, the leader, is killed with SIGKILL"
-    assert told.lines[1].startswith("n2 and n3 still reach each other")
+    assert "n2 reaches a majority, so a leader can be elected" in told.lines[1]
     with pytest.raises(RefusedError, match="is not running"):
         manual_faults.inject("freeze", "n1")
     manual_faults.revert("kill", "n1")
@@ -74,6 +81,14 @@ def test_a_kill_ends_a_freeze(cluster: Any, manual_faults: ManualFaults) -> None
     assert manual_faults.held == [("kill", "n1")]
     manual_faults.revert("kill", "n1")
     assert cluster.nodes[0].can_respond()
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_full_disk_does_not_count_towards_the_majority(manual_faults, told, order):
+    for kind, name in [("disk", "n2"), ("kill", "n3")][::order]:
+        manual_faults.inject(kind, name)
+    explanation = [line for line in told.lines if line != "filled"][-1]
+    assert "Writes stop: the disk is full on n2" in explanation
 
 
 def test_of_two_slow_nodes_the_other_stays_slow(cluster: Any, manual_faults: ManualFaults) -> None:

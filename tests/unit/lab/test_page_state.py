@@ -39,7 +39,7 @@ class Watched:
         )
         self.reports = Reports(self.nodes)
         narration = Narration(JsonView())
-        self.manual_faults = ManualFaults(cluster, narration, lambda: None)
+        self.manual_faults = ManualFaults(cluster, self.reports, narration, lambda: None)
         run: Any = SimpleNamespace(is_held=False)
         control = WebControl(run, self.manual_faults, narration, [SCENARIOS["partition"]])
         self.load = LabLoad(["127.0.0.1:1"], clients=1, source=random.Random(1), think_s=0.0)

@@ -1,7 +1,7 @@
 import { Suspense, lazy, useEffect, useState } from "react";
 
 import { Frame } from "./Frame";
-import { assessHealth } from "./health";
+import { healthOf } from "./health";
 import { type Live, useLive } from "./live";
 import type { Credentials } from "./login";
 import { LoginForm } from "./LoginForm";
@@ -85,7 +85,7 @@ export function App() {
           <Notices live={live} />
           {hasData && (
             <div className="fresh" data-stale={!isConnected}>
-              <HealthBanner health={assessHealth(cluster)} isBrief={view !== "cluster"} />
+              <HealthBanner health={healthOf(cluster, isConnected && !live.isOutdated)} isBrief={view !== "cluster"} />
               {isWork(view) ? (
                 <Suspense fallback={<p className="nothing">Loading …</p>}>
                   <Work view={view} live={live} credentials={credentials} logIn={logIn} />

@@ -152,6 +152,16 @@ export interface Series {
   samples: Sample[];
 }
 
+/** The health of the cluster from one node's side (raftkv/health/verdict.py). */
+export interface Verdict {
+  level: "healthy" | "degraded" | "unhealthy";
+  problem: string;
+  outlook: string;
+  /** The leader or a candidate, followed by the voters that could store its writes. */
+  majority: string[];
+  notes: [text: string, remedy: string][];
+}
+
 export interface Message {
   kind: "snapshot" | "change";
   format: number;
@@ -162,6 +172,8 @@ export interface Message {
   events: ClusterEvent[];
   /** The last minutes of all nodes; sent when a page connects, and after a node has caught up. */
   series?: Series[];
+  /** Null until the nodes have reported. A node of 0.7.0 sends none. */
+  verdict?: Verdict | null;
 }
 
 export interface Agreement {
@@ -175,6 +187,7 @@ export interface Cluster {
   /** Its clock at the last message. */
   at_ms: number;
   nodes: Node[];
+  verdict: Message["verdict"];
   /** Oldest first, of all nodes, kept across reconnections. */
   events: ClusterEvent[];
   /** The latest log index at which several nodes reported the same state hash. */
@@ -186,6 +199,7 @@ export const EMPTY: Cluster = {
   via: "",
   at_ms: 0,
   nodes: [],
+  verdict: null,
   events: [],
   agreement: null,
   hashes: new Map(),
@@ -216,6 +230,7 @@ export function take(cluster: Cluster, message: Message): Cluster {
     via: message.node,
     at_ms: message.at_ms,
     nodes,
+    verdict: message.verdict,
     events: addEvents(cluster.events, message.events),
     agreement,
     hashes,

@@ -1,8 +1,16 @@
 // Clusters for the tests: three nodes, of which n1 leads, and what the test changes.
 
-import { type Cluster, EMPTY, type ClusterEvent, type Message, type Node, take } from "./cluster";
+import { type Cluster, EMPTY, type ClusterEvent, type Message, type Node, type Verdict, take } from "./cluster";
 
 const NAMES = ["n1", "n2", "n3"];
+
+export const HEALTHY: Verdict = {
+  level: "healthy",
+  problem: "",
+  outlook: "The cluster can tolerate 1 more failure.",
+  majority: NAMES,
+  notes: [],
+};
 
 export function node(id: string, changes: Partial<Node> = {}): Node {
   return {
@@ -84,6 +92,7 @@ export function message(changes: Partial<Message> = {}): Message {
     node: "n1",
     nodes: {},
     events: [],
+    verdict: HEALTHY,
     ...changes,
   };
 }

@@ -17,6 +17,7 @@ from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, target_options
 from raftkv.client.replies import to_mapping
 from raftkv.errors import DefiniteError, IndefiniteError, RequestError
+from raftkv.health.findings import absences
 from raftkv.types import duration_text
 
 _COLUMNS = ("node", "id", "state", "for", "command", "key", "db", "user", "client", "name")
@@ -51,7 +52,7 @@ def busy(command_id: str | None, stop: bool, target: Target) -> None:
     else:
         click.echo(f"{_NONE} with this id" if command_id else _NONE)
     if not stop:
-        terminal.echo_notes(findings.failures(found, target), err=target.json)
+        terminal.echo_notes(absences(findings.facts_of(found, target)), err=target.json)
 
 
 def _ask(address: str, target: Target, *request: bytes) -> Any:
@@ -103,7 +104,9 @@ def _choose(rows: list[Row], command_id: str | None, found: Survey, target: Targ
         reason = "the command is in the log"
     else:
         reason = f"no node reports {command_id}; it may have ended" if command_id else _NONE
-    return target.fail(DefiniteError(f"not stopped: {reason}"), findings.failures(found, target))
+    return target.fail(
+        DefiniteError(f"not stopped: {reason}"), absences(findings.facts_of(found, target))
+    )
 
 
 def _stop(command_id: str, addresses: list[str], target: Target) -> None:

@@ -17,107 +17,102 @@ from raftkv.cli.diagnosis.causes import Cause
 from raftkv.cli.diagnosis.redundancy import why_not_whole, why_too_small
 from raftkv.cli.diagnosis.survey import Survey, survey
 from raftkv.cli.options import Target, target_options
-from raftkv.cli.terminal import Note
 from raftkv.cli.waiting import wait_while
 from raftkv.client.retry_policy import Request
 from raftkv.errors import CommandError, IndefiniteError, RequestError
+from raftkv.health.availability import why_full, why_no_writes
+from raftkv.health.note import Note
+from raftkv.health.verdict import Verdict, judge
 
 _EMPTY_WRITE = Request((b"KV", b"EXEC", b"0", b"0"), reads=False, stateful=False, repeats=True)
 _NOT_TESTED = "judged by the nodes' status only; the test write was refused (it needs +exec)"
 
 
 @dataclass(frozen=True, slots=True)
-class HealthVerdict:
+class Check:
     """The result of a health check.
 
     Attributes:
-        problem: Why the cluster takes no writes; empty if it does.
         is_tested: Whether a test write was allowed.
         awaited: What `--wait` was still waiting for when its time was up.
         too_small: Why `--wait` did not wait: the cluster can never spare a voter.
     """
 
     survey: Survey
-    problem: str
+    verdict: Verdict
     is_tested: bool
     awaited: str = ""
     too_small: str = ""
 
 
-def check(target: Target) -> HealthVerdict:
+def check(target: Target) -> Check:
     """Find out within the target's deadline whether the cluster takes writes."""
     end_s = time.monotonic() + target.deadline_s
     found = survey(target, longest_s=target.deadline_s * 0.4)
+    error = _test_write(found, target, end_s)
+    if error is not None and bool(error) != bool(why_no_writes(findings.facts_of(found))):
+        # The cluster has changed meanwhile, for example by an election.
+        found = survey(target, longest_s=end_s - time.monotonic())
+    facts = replace(findings.facts_of(found, target), write_error=error)
+    return Check(found, judge(facts, findings.strays(found, target)), is_tested=error is not None)
+
+
+def _test_write(found: Survey, target: Target, end_s: float) -> str | None:
+    """Return the value of `Facts.write_error`."""
+    facts = findings.facts_of(found)
     usable = [
         node.status.address
         for node in found.nodes
         if node.failure is None or node.failure.cause is Cause.NO_PERMISSION
     ]
-    blocking = findings.blocking_node(found)
+    absence = facts.blocking_node.absence if facts.blocking_node else None
     # A shorter command may end while the test write waits.
-    is_blocked = blocking and blocking.busy and blocking.busy.duration_ms > 1000 * target.deadline_s
+    is_blocked = absence and absence.busy and absence.busy.duration_ms > 1000 * target.deadline_s
     if not usable or found.conflict or is_blocked:
-        return HealthVerdict(found, findings.why_no_writes(found), is_tested=False)
-    if found.leader is not None:
-        usable = [found.leader.status.address]
+        return None
+    if facts.leader is not None:
+        usable = [facts.leader.address]
     left_s = end_s - time.monotonic()
     with replace(target, addresses=tuple(usable), deadline_s=left_s * 0.8).open() as client:
         (reply,) = client.converse([_EMPTY_WRITE])
-    if isinstance(reply, CommandError) and reply.code == "NOPERM":
-        return HealthVerdict(found, findings.why_no_writes(found), is_tested=False)
-    error = reply if isinstance(reply, RequestError) else None
-    if bool(error) != bool(findings.why_no_writes(found)):
-        # The cluster has changed meanwhile, for example by an election.
-        found = survey(target, longest_s=end_s - time.monotonic())
-    return HealthVerdict(found, _problem(error, found), is_tested=True)
-
-
-def _problem(error: RequestError | None, found: Survey) -> str:
-    """Return why writes fail, given the error of the test write."""
-    if found.conflict:
-        return findings.why_no_writes(found)
-    leader = found.leader.status if found.leader else None
-    if error is None:
-        # An empty write may pass where one that adds data does not.
-        return findings.why_full(leader) if leader and findings.is_full(leader) else ""
-    if isinstance(error, CommandError) and error.code == "OOM":
-        return findings.why_full(leader)
-    if any(node.failure is None for node in found.nodes) and (why := findings.why_no_writes(found)):
-        return why
-    outcome = "was not confirmed" if isinstance(error, IndefiniteError) else "failed"
-    return f"a test write {outcome}: {error}"
+    if isinstance(reply, CommandError) and reply.code in ("NOPERM", "OOM"):
+        return why_full(facts.leader) if reply.code == "OOM" else None
+    if not isinstance(reply, RequestError):
+        return ""
+    outcome = "was not confirmed" if isinstance(reply, IndefiniteError) else "failed"
+    return f"a test write {outcome}: {reply}"
 
 
 def _check_until_whole(
     target: Target, timeout_s: float, *, strict: bool, allows_outage: bool
-) -> HealthVerdict:
+) -> Check:
     """Repeat the check until the cluster could lose any node, or the time is up."""
-    verdicts: list[HealthVerdict] = []
+    checks: list[Check] = []
     goal_index = 0
 
     def obstacle() -> str:
         nonlocal goal_index
-        verdicts[:] = [check(target)]
-        found = verdicts[0].survey
+        checks[:] = [check(target)]
+        found = checks[0].survey
         too_small = "" if allows_outage else why_too_small(found)
         if too_small and why_too_small(found, counts_learners=True):
-            verdicts[0] = replace(verdicts[0], too_small=too_small)
+            checks[0] = replace(checks[0], too_small=too_small)
             return ""
         # Fixed while all nodes answer, because under load every follower lags a little.
         if found.leader is None or any(node.failure for node in found.nodes):
             goal_index = 0
         elif not goal_index:
             goal_index = found.leader.status.commit_index
-        notes = findings.notes(found, target) if strict else []
-        why = verdicts[0].problem or why_not_whole(found, goal_index) or too_small
-        if not why and verdicts[0].is_tested:
+        notes = checks[0].verdict.notes if strict else []
+        why = checks[0].verdict.problem or why_not_whole(found, goal_index) or too_small
+        if not why and checks[0].is_tested:
             # Only the test write shows how fast the disks of an idle cluster are now.
             after = survey(target, longest_s=target.deadline_s * 0.4)
             why = why_not_whole(after, goal_index, synced_index=goal_index + 1)
         return why or next((note.text for note in notes), "")
 
     awaited = wait_while(obstacle, timeout_s)
-    return replace(verdicts[0], awaited=awaited)
+    return replace(checks[0], awaited=awaited)
 
 
 @click.command()
@@ -138,58 +133,63 @@ def health(strict: bool, wait: bool, allow_outage: bool, timeout: float, target:
     """
     try:
         if wait:
-            verdict = _check_until_whole(target, timeout, strict=strict, allows_outage=allow_outage)
+            result = _check_until_whole(target, timeout, strict=strict, allows_outage=allow_outage)
         else:
-            verdict = check(target)
+            result = check(target)
     except KeyboardInterrupt:
         raise click.Abort from None
-    notes = findings.notes(verdict.survey, target)
-    if verdict.awaited:
+    notes = list(result.verdict.notes)
+    if result.awaited:
         notes.insert(
-            0, Note(f"gave up after {timeout:g} s: {verdict.awaited}", "Stop no other node.")
+            0, Note(f"gave up after {timeout:g} s: {result.awaited}", "Stop no other node.")
         )
-    if verdict.too_small:
-        notes.insert(0, Note(verdict.too_small, "Add a voter, or give --allow-outage."))
-    is_healthy = not (verdict.problem or verdict.awaited or verdict.too_small or (strict and notes))
+    if result.too_small:
+        notes.insert(0, Note(result.too_small, "Add a voter, or give --allow-outage."))
+    is_healthy = not (
+        result.verdict.problem or result.awaited or result.too_small or (strict and notes)
+    )
     if target.json:
-        terminal.echo_json(_as_json(verdict, notes, is_healthy=is_healthy))
+        terminal.echo_json(_as_json(result, notes, is_healthy=is_healthy))
     else:
-        _show(verdict, notes)
+        _show(result, notes)
     if not is_healthy:
         raise SystemExit(terminal.EXIT_FAILED)
 
 
-def _as_json(verdict: HealthVerdict, notes: list[Note], *, is_healthy: bool) -> dict[str, object]:
-    leader = verdict.survey.leader
+def _as_json(result: Check, notes: list[Note], *, is_healthy: bool) -> dict[str, object]:
+    leader = result.survey.leader
     return {
         "healthy": is_healthy,
-        "writable": not verdict.problem,
-        "tested": verdict.is_tested,
-        "problem": verdict.problem or None,
-        "cluster_id": None if verdict.survey.conflict else verdict.survey.cluster_id or None,
+        "writable": not result.verdict.problem,
+        "tested": result.is_tested,
+        "problem": result.verdict.problem or None,
+        "cluster_id": None if result.survey.conflict else result.survey.cluster_id or None,
         "leader": leader and leader.status.node_id,
-        "nodes": len(verdict.survey.nodes),
-        "answering": sum(node.failure is None for node in verdict.survey.nodes),
+        "nodes": len(result.survey.nodes),
+        "answering": sum(node.failure is None for node in result.survey.nodes),
+        "tolerated_failures": result.verdict.tolerated_failures,
         "warnings": [note.as_json() for note in notes],
     }
 
 
-def _show(verdict: HealthVerdict, notes: list[Note]) -> None:
-    state = findings.headline(verdict.survey)[0]
-    if verdict.problem:
-        nodes = verdict.survey.nodes
-        is_blind = not verdict.is_tested and all(node.failure for node in nodes)
+def _show(result: Check, notes: list[Note]) -> None:
+    state = findings.headline(result.survey)[0]
+    if result.verdict.problem:
+        nodes = result.survey.nodes
+        is_blind = not result.is_tested and all(node.failure for node in nodes)
         lead = (
             "cannot check the cluster"
-            if is_blind or verdict.survey.conflict
+            if is_blind or result.survey.conflict
             else "the cluster takes no writes"
         )
-        line, colour = f"unhealthy: {lead}: {verdict.problem}", "red"
+        line, colour = f"unhealthy: {lead}: {result.verdict.problem}", "red"
     elif notes:
         line, colour = f"degraded: the cluster takes writes; {state}", "yellow"
     else:
         line, colour = f"healthy: the cluster takes writes; {state}", "green"
     click.secho(terminal.printable_text(line), fg=colour, bold=True)
+    if result.verdict.tolerated_failures is not None:
+        click.echo(result.verdict.outlook)
     terminal.echo_notes(notes)
-    if not verdict.problem and not verdict.is_tested:
+    if not result.verdict.problem and not result.is_tested:
         click.echo(_NOT_TESTED)

@@ -18,6 +18,8 @@ from raftkv.cli.options import Target, target_options
 from raftkv.cli.terminal import Cell
 from raftkv.client.status import NodeStatus, lag_entries, shown_role, status_from_reply
 from raftkv.errors import DefiniteError, RequestError
+from raftkv.health.availability import why_full
+from raftkv.health.findings import conflicts
 from raftkv.types import duration_text
 
 STATUS_COLUMNS = ("node", "role", "term", "commit", "applied", "lag", "address")
@@ -123,7 +125,8 @@ def status(watch: bool, interval: float, target: Target) -> None:
 def _show_status(found: Survey, target: Target) -> None:
     if target.json:
         terminal.echo_json([_node_json(node, found, target) for node in found.nodes])
-        terminal.echo_notes([*findings.conflicts(found), *findings.strays(found, target)], err=True)
+        notes = [*conflicts(findings.facts_of(found)), *findings.strays(found, target)]
+        terminal.echo_notes(notes, err=True)
         return
     terminal.echo_table(*_table(found))
     for text, colour in _summary(found):
@@ -213,6 +216,7 @@ def _known_problem(client: Client[bytes]) -> str:
         return ""
     if not status.leader_id:
         return f"{status.node_id} has no leader"
-    if status.fields.get("disk_full"):
-        return f"the disk of {status.node_id} is full"
-    return findings.why_full(status) if findings.is_full(status) else ""
+    node = findings.node_facts(status)
+    if node.disk_full:
+        return f"the disk of {node.id} is full"
+    return why_full(node) if node.dataset_full else ""

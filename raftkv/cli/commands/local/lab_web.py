@@ -49,10 +49,10 @@ class WebLab:
         self._narration = Narration(view)
         self.run = InteractiveRun(cluster, load, self._narration, source=source, hold_s=0.0)
         self._saved = saved
-        self._manual_faults = ManualFaults(cluster, self._narration, load.fill_logs)
+        self._reports = Reports(cluster.nodes)
+        self._manual_faults = ManualFaults(cluster, self._reports, self._narration, load.fill_logs)
         self._control = WebControl(self.run, self._manual_faults, self._narration, scenarios)
         self._truncations = TruncationTracker()
-        self._reports = Reports(cluster.nodes)
         self._reports.heard = self._on_report
         self._recording = Recording()
         picture = LabPageState(

@@ -9,7 +9,7 @@ import { VIEWS, type View, useView } from "../route";
 import { HealthBanner } from "../views/HealthBanner";
 import { Faults, Checks, WriteRate, Scenarios, Narration } from "./Panels";
 import { Ring } from "./Ring";
-import { assessLabHealth } from "./health";
+import { labHealthOf } from "./health";
 import { LAB_START, type LabLive, advanceLab } from "./state";
 import { type Act, type LabAction, send } from "./actions";
 
@@ -53,7 +53,7 @@ interface Props {
 }
 
 export function LabFrame({ live, source, act, jump, children }: Props) {
-  const { cluster, lab } = live;
+  const { cluster } = live;
   const isLive = live.isConnected && jump === undefined;
   const view = useView(LAB_VIEWS);
   return (
@@ -61,7 +61,7 @@ export function LabFrame({ live, source, act, jump, children }: Props) {
       {children}
       {cluster.nodes.length > 0 && (
         <div className="fresh">
-          <HealthBanner health={assessLabHealth(cluster, lab)} />
+          <HealthBanner health={labHealthOf(live)} isBrief={view !== "cluster"} />
           {view === "lab" ? (
             <LabView live={live} act={act} jump={jump} />
           ) : (

@@ -4,7 +4,6 @@ import { Fragment, useRef, useState } from "react";
 
 import { type Cluster, type Node, isAlive, leaderOf, memberRoleOf } from "../cluster";
 import { count } from "../format";
-import { sideOf } from "./health";
 import {
   LINE,
   NODE_RADIUS,
@@ -149,8 +148,8 @@ function Member(props: { cluster: Cluster; node: Node; spot: Spot; lab: Lab; act
   const { cluster, node, spot, lab, act } = props;
   const state = lab.states[node.id] ?? "starting";
   const leader = leaderOf(cluster);
-  const side = sideOf(cluster, lab);
-  const isCutOff = state === "running" && side.length > 0 && !side.includes(node.id);
+  const head = cluster.verdict?.majority[0] ?? node.id;
+  const isCutOff = state === "running" && ["cut", "one-way"].includes(linkBetween(lab, head, node.id));
   const isLeader = state === "running" && !isCutOff && leader?.id === node.id;
   const role = isCutOff ? "cut off" : roleOf(state, isLeader, memberRoleOf(cluster, node.id));
   const notes = notesOf(lab, node, leader);

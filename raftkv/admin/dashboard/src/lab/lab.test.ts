@@ -1,59 +1,20 @@
 import { describe, expect, it } from "vitest";
 
-import type { Node } from "../cluster";
-import { node } from "../samples";
-import { assessLabHealth, rateOf, sideOf } from "./health";
+import { labHealthOf, rateOf } from "./health";
 import { Replay, STEP_MS, unpack } from "./replay";
 import { LINE, heightOf, notesAt, pairsOf, spotsOf } from "./ringGeometry";
 import { both, labMessage, live, sentence } from "./samples";
-import { type Lab, LAB_START, advanceLab, linkBetween } from "./state";
-
-function judged(changes: Partial<Omit<Lab, "story">>, nodes: Record<string, Partial<Node>> = {}) {
-  const { cluster, lab } = live(changes);
-  const changed = cluster.nodes.map((one) => ({ ...one, ...nodes[one.id] }));
-  return assessLabHealth({ ...cluster, nodes: changed }, lab);
-}
+import { LAB_START, advanceLab, linkBetween } from "./state";
 
 describe("one glance at the lab", () => {
-  it("is good while nothing is broken", () => {
-    expect(judged({})).toMatchObject({ level: "good", headline: "All is well" });
-  });
-
-  it("names who is missing while the others go on", () => {
-    const states = { n1: "running", n2: "down", n3: "running" };
-    expect(judged({ states }).headline).toBe("The cluster is available without n2");
-    const cut = [...both("n1", "n3"), ...both("n2", "n3")];
-    expect(judged({ cut })).toMatchObject({
-      level: "warning",
-      headline: "The cluster is available without n3",
-    });
-  });
-
-  it("does not believe a leader that reaches nobody", () => {
-    const cut = [...both("n1", "n2"), ...both("n1", "n3")];
-    expect(judged({ cut })).toMatchObject({ level: "bad", headline: "Writes wait for a leader" });
-    expect(judged({ cut }, { n2: { role: "leader", term: 5 } }).headline).toBe(
-      "The cluster is available without n1",
-    );
-  });
-
-  it("says that nobody can go on", () => {
-    const states = { n1: "running", n2: "down", n3: "frozen" };
-    expect(judged({ states })).toMatchObject({
-      level: "bad",
-      headline: "Writes wait: no node reaches a majority",
-    });
-  });
-
-  it("says why a leader that is there takes nothing", () => {
-    const full = { full: ["n1"], silent_ms: 5000 };
-    expect(judged(full).headline).toBe("Writes wait, although n1 is the leader");
-    expect(judged(full, { n1: { disk_full: true } }).headline).toContain("disk is full");
+  it("shows the verdict on the cluster, while it is current", () => {
+    expect(labHealthOf(live())).toMatchObject({ level: "good", headline: "All is well" });
+    expect(labHealthOf({ ...live(), isConnected: false }).level).toBe("bad");
   });
 
   it("tells of a broken promise before anything else", () => {
     const verdict = [{ promise: "nothing is lost", problems: ["something is"] }];
-    expect(judged({ verdict }).headline).toBe("A check failed");
+    expect(labHealthOf(live({ verdict })).headline).toBe("A check failed");
   });
 });
 
@@ -80,11 +41,6 @@ describe("what is drawn", () => {
   it("counts writes from the first one on", () => {
     expect(rateOf(live({ pulse: [0, 0, 10, 0] }).lab)).toBe(20);
     expect(rateOf(live({ pulse: [] }).lab)).toBe(0);
-  });
-
-  it("takes the side of the leader where a bridge joins two", () => {
-    const { cluster, lab } = live({ cut: both("n1", "n3") });
-    expect(sideOf(cluster, lab)).toEqual(["n1", "n2"]);
   });
 });
 
@@ -149,11 +105,4 @@ describe("a saved run", () => {
     const text = btoa(String.fromCharCode(...packed));
     expect(await unpack(`${text}\n`)).toEqual(messages.slice(0, 2));
   });
-});
-
-it("waits while nobody has told anything", () => {
-  const unknown = { ...node("n1"), known: false, reach: "down" as const };
-  const { lab } = live({ states: { n1: "starting" } });
-  const cluster = { ...live().cluster, nodes: [unknown] };
-  expect(assessLabHealth(cluster, lab).level).toBe("bad");
 });

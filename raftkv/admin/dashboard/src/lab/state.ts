@@ -108,12 +108,6 @@ function applyUpdate(known: Sentence[], { from, told }: NarrationUpdate): Senten
   return [...known.filter((one) => one.number < from), ...told];
 }
 
-/** Whether any fault is active, manual or from a scenario. */
-export function hasFault(lab: Lab): boolean {
-  const isDown = Object.values(lab.states).some((state) => state !== "running");
-  return isDown || [lab.cut, lab.slow, lab.full, lab.wrong].some((broken) => broken.length > 0);
-}
-
 /** State of the link between two nodes. */
 export type LinkState = "whole" | "slow" | "cut" | "one-way";
 

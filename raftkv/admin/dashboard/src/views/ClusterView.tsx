@@ -22,7 +22,9 @@ import {
   membersOf,
 } from "../cluster";
 import { bytes, clock, count, duration, list, plural } from "../format";
-import { isNearLimit } from "../health";
+
+// As for the warning of a node.
+const NEAR_LIMIT_SHARE = 0.9;
 
 export function ClusterView({ cluster }: { cluster: Cluster }) {
   return (
@@ -264,7 +266,7 @@ function DatabaseRow({ database }: { database: DatabaseReport }) {
     <tr>
       <th scope="row">Database {db}</th>
       <td data-name="State">
-        <Badge kind={isNearLimit(database) ? "busy" : "follower"} text={state} more="" />
+        <Badge kind={bytes_max > 0 && used_bytes >= NEAR_LIMIT_SHARE * bytes_max ? "busy" : "follower"} text={state} more="" />
       </td>
       <td data-name="Memory" className="number">
         {bytes(used_bytes)}

@@ -18,8 +18,10 @@ export function HealthBanner({ health, isBrief = false }: { health: Health; isBr
           <h1 id="headline">{health.headline}</h1>
         </div>
         <p>
-          <span className="detail">{health.detail}</span>
-          {isBrief && health.alarms.length > 0 && (
+          <span className="detail">
+            <Prose text={health.detail} />
+          </span>
+          {isBrief && health.notes.length > 0 && (
             <>
               {" "}
               <a href="#cluster">What to do</a>
@@ -27,18 +29,27 @@ export function HealthBanner({ health, isBrief = false }: { health: Health; isBr
           )}
         </p>
       </div>
-      {!isBrief && health.alarms.length > 0 && (
+      {!isBrief && health.notes.length > 0 && (
         <ul className="alarms" aria-label="Alarms">
-          {health.alarms.map((alarm) => (
-            <li key={alarm.key} data-level={alarm.level}>
-              <strong>{alarm.title}</strong>
-              <span>{alarm.remedy}</span>
+          {health.notes.map(([text, remedy], position) => (
+            <li key={position}>
+              <strong>
+                <Prose text={text} />
+              </strong>
+              <span>
+                <Prose text={remedy} />
+              </span>
             </li>
           ))}
         </ul>
       )}
     </section>
   );
+}
+
+/** Text that has its commands in backticks. */
+function Prose({ text }: { text: string }) {
+  return text.split("`").map((part, position) => (position % 2 ? <code key={position}>{part}</code> : part));
 }
 
 /** A shape for each level, so that colour is not the only cue. */

@@ -8,6 +8,8 @@ import pytest
 from raftkv.cli import terminal
 from raftkv.cli.diagnosis import findings
 from raftkv.client.status import NodeStatus, lag_entries, merge_statuses, status_from_reply
+from raftkv.health.facts import Facts
+from raftkv.health.findings import notes
 from tests.support.cli.runner import Run
 from tests.support.client.fake_cluster import Failing, FakeCluster
 from tests.support.client.paused_time import PausedTime
@@ -79,6 +81,11 @@ def test_status_says_whom_the_first_election_waits_for() -> None:
     )  # fmt: skip
 
 
+def warnings(statuses: list[NodeStatus]) -> list[str]:
+    nodes = [findings.node_facts(status) for status in statuses if not status.error]
+    return [note.text for note in notes(Facts(nodes=nodes))]
+
+
 def test_status_says_which_disk_is_full() -> None:
     fields = {"disk_warning": "disk full: free 5 MiB more in /data"}
     statuses = [
@@ -86,23 +93,23 @@ def test_status_says_which_disk_is_full() -> None:
         NodeStatus(address="b:1", node_id="n2", fields=fields),
         NodeStatus(address="c:1", error="refused"),
     ]
-    assert findings.warnings(statuses) == ["n2: disk full: free 5 MiB more in /data"]
+    assert warnings(statuses) == ["n2: disk full: free 5 MiB more in /data"]
 
 
 def test_the_warnings_of_a_node_are_shown_one_a_line() -> None:
     fields = {"disk_warning": "", "clock_warning": "a wrong clock", "address_warning": "moved"}
-    shown = findings.warnings([NodeStatus(address="a:1", node_id="n1", fields=fields)])
+    shown = warnings([NodeStatus(address="a:1", node_id="n1", fields=fields)])
     assert shown == ["n1: a wrong clock", "n1: moved"]
 
 
 def test_lost_disks_without_a_leader_point_to_recover() -> None:
     empty = [NodeStatus(address=name, node_id=name) for name in ("n1", "n2")]
     survivor = NodeStatus(address="n3", node_id="n3", commit_index=9, last_index=9)
-    (shown,) = findings.warnings([*empty, survivor])
+    (shown,) = warnings([*empty, survivor])
     assert shown.startswith("n1, n2: an empty data directory")
     assert "raftkv recover" in shown
-    assert findings.warnings(empty) == []
-    assert findings.warnings([*empty, replace(survivor, leader_id="n3")]) == []
+    assert warnings(empty) == []
+    assert warnings([*empty, replace(survivor, leader_id="n3")]) == []
 
 
 def test_member_list_prints_a_table_or_json(run: Run, cluster: FakeCluster) -> None:

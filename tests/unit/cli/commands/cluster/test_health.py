@@ -18,7 +18,7 @@ def test_a_healthy_cluster_has_committed_an_empty_write(run: Run, cluster: FakeC
     assert json.loads(result.stdout) == {
         "healthy": True, "writable": True, "tested": True, "problem": None,
         "cluster_id": None, "leader": "n1",
-        "nodes": 3, "answering": 3, "warnings": [],
+        "nodes": 3, "answering": 3, "tolerated_failures": 1, "warnings": [],
     }  # fmt: skip
     assert cluster.executed == [("n1", (b"KV", b"EXEC", b"0", b"0"))]
 
