@@ -154,7 +154,7 @@ def test_an_incident_is_in_the_charts_of_the_node_that_died(
         )
     cluster.fail_over(leader)
     page.goto(f"http://{leader.admin}/#now")
-    page.get_by_text(re.compile(r"No leader .*(briefly at|for about)")).wait_for()
+    page.get_by_text(re.compile(r"No leader .*(briefly at|for )")).wait_for()
     writes = page.get_by_role("figure").filter(has_text="Write latency")
     assert writes.get_by_role("term").all_inner_texts() == ["p50", "p99"]
     writes.locator("path.line[d^=M]").first.wait_for(state="attached")

@@ -34,7 +34,7 @@ def address_of(connection: socket.socket) -> str:
 def confirm(page: Page, action: str) -> Locator:
     """Confirm the dialog by keyboard, and return the refusal or the notice that follows."""
     page.get_by_role("dialog").get_by_role("button", name=action).press("Enter")
-    outcome = page.get_by_text(re.compile(r"^Failed|was disconnected|was removed|leader\.$"))
+    outcome = page.get_by_text(re.compile(r"^Failed|was disconnected|was removed"))
     outcome.wait_for()
     return outcome
 

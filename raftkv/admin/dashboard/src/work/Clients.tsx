@@ -126,8 +126,7 @@ export function Clients({ target, started_ms, barred, plan }: Props) {
         <input
           type="search"
           aria-label="Search for clients"
-          placeholder="Address, name, user, command"
-          size={28}
+          placeholder="Search"
           autoCapitalize="off"
           spellCheck={false}
           value={search}
