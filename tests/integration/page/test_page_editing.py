@@ -595,7 +595,7 @@ def test_a_missing_key_can_be_created_from_the_search(
 ) -> None:
     open_at(page, leader, "data")
     page.get_by_label("Search for keys").fill("new:key")
-    page.get_by_role("button", name="Create the key new:key").click()
+    page.get_by_role("button", name="Open new:key").click()
     page.get_by_role("button", name="Create as a string").click()
     page.get_by_label("New content of the value").fill("content")
     page.get_by_role("button", name="Save").click()

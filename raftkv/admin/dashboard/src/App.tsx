@@ -1,9 +1,9 @@
-import { Suspense, lazy, useEffect, useState } from "react";
+import { Suspense, lazy, useEffect } from "react";
 
+import { usePageContext } from "./context";
 import { Frame } from "./Frame";
 import { healthOf } from "./health";
-import { type Live, useLive } from "./live";
-import type { Credentials } from "./login";
+import type { Live } from "./live";
 import { LoginForm } from "./LoginForm";
 import { VIEWS, type View, useView } from "./route";
 import { ClusterView } from "./views/ClusterView";
@@ -30,19 +30,15 @@ const WORK_TITLES: [string, string][] = [
 ];
 const loadWork = () => import("./work/work");
 const Work = lazy(() => loadWork().catch(() => ({ default: Missing })));
-const RequestTrace = lazy(async () => ({
-  default: (await loadWork().catch(() => null))?.RequestTrace ?? Missing,
-}));
 
 function isWork(view: string): view is (typeof WORK_VIEWS)[number] {
   return WORK_VIEWS.some((one) => one === view);
 }
 
 export function App() {
-  const [credentials, logIn] = useState<Credentials | null>(null);
-  const [isAsking, ask] = useState(false);
-  const live = useLive(credentials);
-  const { cluster, isConnected, loginRequest } = live;
+  const context = usePageContext();
+  const { live, account, loginRequest } = context;
+  const { cluster, isConnected } = live;
   const view = useView([...VIEWS, ...WORK_VIEWS]);
   const hasData = cluster.nodes.length > 0;
   const source = hasData ? "reconnecting" : "connecting";
@@ -52,11 +48,6 @@ export function App() {
     if (hasData) loadWork().catch(() => undefined);
   }, [hasData]);
 
-  const submit = (given: Credentials) => {
-    ask(false);
-    logIn(given);
-  };
-  const account = credentials?.user ?? null;
   return (
     <Frame
       name="raftkv"
@@ -67,18 +58,18 @@ export function App() {
       account={
         (account !== null || isWork(view)) &&
         !loginRequest && (
-          <button type="button" onClick={() => (account === null ? ask(true) : logIn(null))}>
+          <button type="button" onClick={() => (account === null ? context.ask({ reason: "" }) : context.logOut())}>
             {account === null ? "Log in" : `Log out ${account}`}
           </button>
         )
       }
     >
-      {loginRequest !== null || isAsking ? (
+      {loginRequest !== null ? (
         <LoginForm
-          reason={loginRequest?.reason ?? ""}
-          isChecking={loginRequest?.isChecking}
-          submit={submit}
-          cancel={loginRequest === null ? () => ask(false) : undefined}
+          reason={loginRequest.reason}
+          isChecking={loginRequest.isChecking}
+          submit={context.logIn}
+          cancel={live.loginRequest === null ? () => context.ask(null) : undefined}
         />
       ) : (
         <>
@@ -86,16 +77,10 @@ export function App() {
           {hasData && (
             <div className="fresh" data-stale={!isConnected}>
               <HealthBanner health={healthOf(cluster, isConnected && !live.isOutdated)} isBrief={view !== "cluster"} />
-              {isWork(view) ? (
+              {!isWork(view) && <ClusterPart view={view} live={live} />}
+              {(isWork(view) || view === "replication") && (
                 <Suspense fallback={<p className="nothing">Loading …</p>}>
-                  <Work view={view} live={live} credentials={credentials} logIn={logIn} />
-                </Suspense>
-              ) : (
-                <ClusterPart view={view} live={live} />
-              )}
-              {view === "replication" && (
-                <Suspense>
-                  <RequestTrace cluster={cluster} address={live.address} credentials={credentials} />
+                  <Work key={context.number} view={view} context={context} />
                 </Suspense>
               )}
             </div>

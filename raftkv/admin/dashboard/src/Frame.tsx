@@ -1,5 +1,7 @@
 // Page layout: the title, the navigation and the connection status.
 
+import { linkTo, useRoute } from "./route";
+
 export function Frame(props: {
   name: string;
   views: [address: string, title: string][];
@@ -10,6 +12,7 @@ export function Frame(props: {
   account?: React.ReactNode;
   children: React.ReactNode;
 }) {
+  const { database } = useRoute();
   return (
     <>
       <header className="bar">
@@ -20,7 +23,7 @@ export function Frame(props: {
           {props.views.map(([address, title]) => (
             <a
               key={address}
-              href={`#${address}`}
+              href={linkTo({ view: address, database })}
               aria-current={address === props.view ? "page" : undefined}
             >
               {title}

@@ -12,12 +12,9 @@ interface Props {
   submit(credentials: Credentials): void;
   /** Set if logging in is optional. */
   cancel?: () => void;
-  /** Whether the page already has a top-level heading. */
-  isPart?: boolean;
 }
 
-export function LoginForm({ reason, isChecking = false, submit, cancel, isPart = false }: Props) {
-  const Heading = isPart ? "h2" : "h1";
+export function LoginForm({ reason, isChecking = false, submit, cancel }: Props) {
   const [user, setUser] = useState("");
   const [password, setPassword] = useState("");
   return (
@@ -29,9 +26,9 @@ export function LoginForm({ reason, isChecking = false, submit, cancel, isPart =
         if (!isChecking) submit({ user: user || "default", password });
       }}
     >
-      <Heading id="login">Log in</Heading>
+      <h1 id="login">Log in</h1>
       <p className="legend">
-        Log in as an ACL user. The credentials are discarded when you close or reload the page.
+        Log in as an ACL user. The credentials are discarded when you log out, or close or reload the page.
       </p>
       <label>
         Username

@@ -14,7 +14,8 @@ const LOGIN_MS = 20_000;
 const NEXT_LOGIN_MS = 1000;
 
 export interface Events {
-  message(message: Message): void;
+  /** `login`: the credentials that the feed was opened with, if it needed any. */
+  message(message: Message, login: Credentials | null): void;
   /** The feed now comes from this `host:port`. */
   moved(address: string): void;
   /** The node requires a login; `reason` says why the last attempt failed. */
@@ -117,7 +118,7 @@ export class Connection {
     this.isAsked = false;
     this.watch(SILENCE_MS);
     if (message.format !== FORMAT) this.events.outdated();
-    else this.events.message(message);
+    else this.events.message(message, this.hasSentCredentials ? this.credentials : null);
   }
 
   private asked(message: LoginMessage): void {

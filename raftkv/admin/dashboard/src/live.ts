@@ -20,6 +20,8 @@ export interface Live {
   address: string;
   /** Set while the node requires a login. */
   loginRequest: LoginRequest | null;
+  /** The credentials that a node has accepted for the feed. */
+  login: Credentials | null;
   history: History;
 }
 
@@ -32,6 +34,7 @@ export const START: Live = {
   home: "",
   address: "",
   loginRequest: null,
+  login: null,
   history: NO_HISTORY,
 };
 
@@ -65,9 +68,10 @@ export function useFeed<State extends Live>(
 
   useEffect(() => {
     const own = new Connection(window.location.host, window.location.protocol === "https:", {
-      message: (message: Message) => setLive((before) => reduce(before, message)),
+      message: (message, login) => setLive((before) => ({ ...reduce(before, message), login })),
       moved: (address) => setLive((before) => ({ ...before, address })),
-      login: (reason) => setLive((before) => ({ ...before, loginRequest: { reason } })),
+      // The next user must not see what the last one was sent.
+      login: (reason) => setLive(({ home, address }) => ({ ...start, home, address, loginRequest: { reason } })),
       checking: () =>
         setLive((before) => ({ ...before, loginRequest: before.loginRequest && { reason: "", isChecking: true } })),
       lost: () =>

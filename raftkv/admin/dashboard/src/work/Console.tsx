@@ -1,66 +1,43 @@
 // The console. It has its own connection, so its connection state affects no other view.
 
-import { useEffect, useRef, useState } from "react";
+import { useEffect, useReducer, useRef, useState } from "react";
 
-import type { Credentials } from "../login";
+import type { Context } from "../context";
+import { go } from "../route";
 import type { Channel } from "./channel";
-import { Confirm, type Plan, describeFailure } from "./Confirm";
+import { type Command, type Line, catalogueOf, dangerOf, lineOf, matches } from "./commandLine";
+import { Confirm } from "./Confirm";
 import { useQuery, useChannel } from "./hooks";
-import { type Command, catalogueOf, dangerOf, matches, unsupportedReason, parseLine } from "./commandLine";
 import { ReplyView } from "./ReplyView";
-import type { Reply } from "./resp";
-import { show } from "./text";
+import { Terminal } from "./terminal";
 
-const LINES_MAX = 200;
 const SHOWN = 7;
 
-// Command history, kept when the user switches views.
-const typed: string[] = [];
-
-interface Entry {
-  number: number;
-  line: string;
-  /** Null until the reply arrives. */
-  reply: Reply | null;
-  problem: string;
-}
-
 interface Props {
-  address: string;
-  credentials: Credentials | null;
-  /** The initial database. */
-  database: number;
+  context: Context;
+  /** For the console's own questions, which must not become part of a transaction. */
+  helper: Channel;
 }
 
-export function Console({ address, credentials, database }: Props) {
-  const channel = useChannel(address, credentials, database);
-  return (
-    <section className="card console" aria-labelledby="console">
-      <h2 id="console">Console</h2>
-      {channel && <Lines channel={channel} />}
-    </section>
-  );
-}
-
-function Lines({ channel }: { channel: Channel }) {
-  const [entries, setEntries] = useState<Entry[]>([]);
-  const [plan, setPlan] = useState<Plan | null>(null);
-  const { answer } = useQuery(channel, "docs", async (node) =>
+export function Console({ context, helper }: Props) {
+  const { live, credentials, database, databases, kept } = context;
+  const terminal = (kept.terminal ??= new Terminal());
+  const channel = useChannel(live.address, credentials, database);
+  const [, draw] = useReducer((count: number) => count + 1, 0);
+  const [doubted, doubt] = useState<{ line: Line; channel: Channel } | null>(null);
+  const { answer } = useQuery(helper, "docs", async (node) =>
     catalogueOf(await node.ask("COMMAND", "DOCS")),
   );
-  const number = useRef(0);
   const log = useRef<HTMLDivElement>(null);
+  const input = useRef<HTMLInputElement>(null);
+  const { entries } = terminal;
 
-  const add = (line: string, reply: Reply | null, problem = ""): number => {
-    number.current += 1;
-    const entry = { number: number.current, line, reply, problem };
-    setEntries((before) => [...before, entry].slice(-LINES_MAX));
-    return entry.number;
-  };
   useEffect(() => {
-    channel.onPush = (items) =>
-      add("", items.length === 1 ? (items[0] as Reply) : { kind: "push", items });
-  }, [channel]);
+    if (channel === null) return;
+    terminal.changed = draw;
+    channel.onLoss = () => terminal.lose();
+    channel.onPush = (items) => terminal.add({ reply: items.length === 1 ? items[0] : { kind: "push", items } });
+  }, [channel, terminal]);
   useEffect(() => {
     // Scroll to the end, or to the start of the last entry if it does not fit.
     const last = log.current?.lastElementChild;
@@ -68,44 +45,27 @@ function Lines({ channel }: { channel: Channel }) {
     const end = log.current.scrollHeight - log.current.clientHeight;
     log.current.scrollTo({ top: Math.min(end, last.offsetTop - log.current.offsetTop) });
   }, [entries]);
+  if (channel === null) return null;
 
-  const send = async (line: string, args: Uint8Array[]) => {
-    const own = add(line, null);
-    const finish = (change: Partial<Entry>) =>
-      setEntries((before) =>
-        before.map((one) => (one.number === own ? { ...one, ...change } : one)),
-      );
-    try {
-      finish({ reply: await channel.request(args) });
-    } catch (error) {
-      finish({ problem: describeFailure(error) });
-    }
+  const select = (next: number) => {
+    if (databases?.includes(next) === false) return false;
+    if (next !== database) go({ view: "data", database: next });
+    return true;
   };
-  const enter = (line: string) => {
-    if (typed[typed.length - 1] !== line) typed.push(line);
-    const args = parseLine(line);
-    if (typeof args === "string") {
-      add(line, null, `Not sent: ${args}.`);
-      return;
-    }
-    const names = args.map(show);
-    const reason = unsupportedReason(names);
-    const danger = dangerOf(names);
-    if (reason) add(line, null, `Not sent: ${reason}.`);
-    else if (!danger) void send(line, args);
-    else {
-      setPlan({
-        title: `Send ${names.slice(0, 3).join(" ")}?`,
-        meaning: danger,
-        action: "Send",
-        isDestructive: true,
-        done: "",
-        run: async () => void send(line, args),
-      });
-    }
+  const send = (line: Line) => void terminal.enter(line, { channel, select });
+  const enter = (typed: string) => {
+    const line = lineOf(typed);
+    terminal.remember(line);
+    if (!line.problem && dangerOf(line.words, database)) doubt({ line, channel });
+    else send(line);
+  };
+  const stop = () => {
+    channel.restart();
+    input.current?.focus();
   };
   return (
-    <>
+    <section className="card console" aria-labelledby="console">
+      <h2 id="console">Console</h2>
       <div className="log" ref={log} role="log" tabIndex={0} aria-labelledby="console">
         {entries.length === 0 && (
           <p className="nothing">
@@ -115,13 +75,17 @@ function Lines({ channel }: { channel: Channel }) {
         )}
         {entries.map((entry) => (
           <div key={entry.number} className="entered">
-            {entry.line && <code>{entry.line}</code>}
+            {entry.line && (
+              <code>
+                {entry.prompt} {entry.line}
+              </code>
+            )}
             {entry.reply && <ReplyView reply={entry.reply} />}
             {entry.problem && <span className="refusal">{entry.problem}</span>}
             {!entry.reply && !entry.problem && (
               <small>
                 waiting for a reply …{" "}
-                <button type="button" onClick={() => channel.restart()}>
+                <button type="button" onClick={stop}>
                   Stop
                 </button>
               </small>
@@ -129,13 +93,40 @@ function Lines({ channel }: { channel: Channel }) {
           </div>
         ))}
       </div>
-      <Prompt commands={answer ?? []} enter={enter} />
-      {plan && <Confirm plan={plan} close={() => setPlan(null)} />}
-    </>
+      <Prompt
+        prompt={terminal.promptIn(database)}
+        commands={answer ?? []}
+        typed={terminal.history}
+        input={input}
+        enter={enter}
+      />
+      {doubted?.channel === channel && (
+        <Confirm
+          plan={{
+            title: `Send ${doubted.line.text.split(/\s+/, 3).join(" ")}?`,
+            meaning: dangerOf(doubted.line.words, database),
+            action: "Send",
+            isDestructive: true,
+            done: "",
+            run: async () => send(doubted.line),
+          }}
+          close={() => doubt(null)}
+        />
+      )}
+    </section>
   );
 }
 
-function Prompt({ commands, enter }: { commands: Command[]; enter(line: string): void }) {
+interface PromptProps {
+  prompt: string;
+  commands: Command[];
+  /** The history. */
+  typed: string[];
+  input: React.Ref<HTMLInputElement>;
+  enter(line: string): void;
+}
+
+function Prompt({ prompt, commands, typed, input, enter }: PromptProps) {
   const [line, setLine] = useState("");
   const [back, setBack] = useState(0);
   const [isQuiet, setQuiet] = useState(false);
@@ -175,9 +166,11 @@ function Prompt({ commands, enter }: { commands: Command[]; enter(line: string):
         setBack(0);
       }}
     >
+      <code id="prompt">{prompt}</code>
       <input
+        ref={input}
         aria-label="Command"
-        aria-describedby="hints"
+        aria-describedby="prompt hints"
         placeholder="Command"
         autoCapitalize="off"
         autoComplete="off"

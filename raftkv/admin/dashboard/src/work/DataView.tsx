@@ -1,59 +1,57 @@
 // The Data view: the key tree, the selected key and a console.
 
-import type { Cluster } from "../cluster";
 import { dataReporterOf, leaderNameOf } from "../cluster";
-import type { Credentials } from "../login";
-import { useRouteItem } from "../route";
+import type { Context } from "../context";
+import { go, useRoute } from "../route";
 import type { Channel } from "./channel";
 import { Console } from "./Console";
+import { DatabaseSelect } from "./DatabaseSelect";
+import { usePolled } from "./hooks";
 import { KeyCard } from "./KeyCard";
 import { KeyTree } from "./KeyTree";
-import { fromAddress, toAddress } from "./text";
+import { fromAddress, textOf, toAddress } from "./text";
 
-interface Props {
-  cluster: Cluster;
-  channel: Channel;
-  address: string;
-  credentials: Credentials | null;
-  database: number;
-  enter(database: number): void;
+const SIZES_MS = 2000;
+
+async function readSizes(channel: Channel): Promise<Map<number, number>> {
+  const used = textOf(await channel.ask("INFO", "keyspace")).matchAll(/^db(\d+):keys=(\d+)/gm);
+  return new Map([...used].map(([, number, keys]) => [Number(number), Number(keys)]));
 }
 
-export function DataView(props: Props) {
-  const { cluster, channel, address, credentials, database, enter } = props;
-  const place = useRouteItem();
-  const chosen = place === null ? null : fromAddress(place);
-  const reporter = dataReporterOf(cluster);
+export function DataView({ context, channel }: { context: Context; channel: Channel }) {
+  const { cluster } = context.live;
+  const { database } = channel;
+  const { item } = useRoute();
+  const chosen = item === undefined ? null : fromAddress(item);
+  const sizes = usePolled(channel, "sizes", SIZES_MS, readSizes);
   return (
     <div className="data" data-chosen={chosen !== null}>
-      <KeyTree
-        channel={channel}
-        total={reporter?.keys ?? 0}
-        database={database}
-        enter={(next) => {
-          window.location.hash = "data";
-          enter(next);
-        }}
-        chosen={chosen}
-        choose={(key) => {
-          window.location.hash = `data/${toAddress(key)}`;
-        }}
-      />
+      <section className="card keys" aria-labelledby="keys">
+        <header>
+          <h2 id="keys">Keys</h2>
+          <DatabaseSelect context={context} sizes={sizes.problem ? null : sizes.answer} />
+        </header>
+        <KeyTree
+          key={database}
+          channel={channel}
+          total={dataReporterOf(cluster)?.keys ?? 0}
+          chosen={chosen}
+          choose={(key) => go({ view: "data", item: toAddress(key), database })}
+        />
+      </section>
       <div className="side">
         {chosen === null ? (
           <p className="card nothing">Select a key to see its value.</p>
         ) : (
           <KeyCard
-            key={chosen}
+            key={`${database} ${chosen}`}
             channel={channel}
             name={chosen}
             isLed={leaderNameOf(cluster) !== ""}
-            leave={() => {
-              window.location.hash = "data";
-            }}
+            leave={() => go({ view: "data", database })}
           />
         )}
-        <Console address={address} credentials={credentials} database={database} />
+        <Console context={context} helper={channel} />
       </div>
     </div>
   );

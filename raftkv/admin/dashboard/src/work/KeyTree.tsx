@@ -4,8 +4,7 @@ import { useEffect, useMemo, useRef, useState } from "react";
 
 import { count, plural } from "../format";
 import type { Channel } from "./channel";
-import { useQuery } from "./hooks";
-import { type Binary, binaryOf, bytesOf, show, textOf, utf8 } from "./text";
+import { type Binary, bytesOf, nameOf } from "./text";
 import { type Row, groupsAround, rowsOf } from "./tree";
 import { KEYS_MAX, type Keys, useKeys } from "./useKeys";
 import { useTypes } from "./useTypes";
@@ -16,21 +15,15 @@ interface Props {
   channel: Channel;
   /** Total number of keys, from the live feed. */
   total: number;
-  database: number;
-  enter(database: number): void;
   chosen: Binary | null;
   choose(key: Binary): void;
 }
 
-export function KeyTree({ channel, total, database, enter, chosen, choose }: Props) {
+export function KeyTree({ channel, total, chosen, choose }: Props) {
   const [search, setSearch] = useState("");
   const keys = useKeys(channel, search, total);
   return (
-    <section className="card keys" aria-labelledby="keys">
-      <header>
-        <h2 id="keys">Keys</h2>
-        <Databases channel={channel} database={database} enter={enter} />
-      </header>
+    <>
       <input
         type="search"
         aria-label="Search for keys"
@@ -52,37 +45,12 @@ export function KeyTree({ channel, total, database, enter, chosen, choose }: Pro
           </button>
         )}
       </div>
-      {search !== "" && keys.isAll && keys.root.count === 0 && (
-        <button type="button" onClick={() => choose(binaryOf(utf8(search)))}>
-          Create the key {search}
+      {keys.absent.map((name) => (
+        <button key={name} type="button" onClick={() => choose(name)}>
+          Open {nameOf(bytesOf(name))} <small>to create it, or to see its history</small>
         </button>
-      )}
-    </section>
-  );
-}
-
-/** Database selector, shown only if a database other than 0 is in use. */
-function Databases({ channel, database, enter }: Pick<Props, "channel" | "database" | "enter">) {
-  const { answer } = useQuery(channel, "databases", async (node) => {
-    const used = textOf(await node.ask("INFO", "keyspace")).matchAll(/^db(\d+):keys=(\d+)/gm);
-    return [...used].map(([, number, keys]): [number, number] => [Number(number), Number(keys)]);
-  });
-  const known = new Map([[0, 0], [database, 0], ...(answer ?? [])]);
-  if (known.size < 2) return null;
-  return (
-    <select
-      aria-label="Database"
-      value={database}
-      onChange={(event) => enter(Number(event.target.value))}
-    >
-      {[...known]
-        .sort(([a], [b]) => a - b)
-        .map(([number, keys]) => (
-          <option key={number} value={number}>
-            Database {number} ({count(keys)})
-          </option>
-        ))}
-    </select>
+      ))}
+    </>
   );
 }
 
@@ -211,7 +179,7 @@ function Tree({ channel, root, chosen, choose, isAll }: TreeProps) {
 
 function Label({ row, type, isAll }: { row: Row; type: string | undefined; isAll: boolean }) {
   if (row.kind === "more") return <span>Show more ({count(row.count)} remaining)</span>;
-  const name = row.name === "" ? "(no name)" : show(bytesOf(row.name));
+  const name = nameOf(bytesOf(row.name));
   return (
     <>
       <span title={name.length > 60 ? name : undefined}>{name}</span>

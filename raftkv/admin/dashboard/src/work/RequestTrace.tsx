@@ -2,25 +2,24 @@
 
 import { useState } from "react";
 
-import { type Cluster, leaderOf } from "../cluster";
-import type { Credentials } from "../login";
+import { leaderOf } from "../cluster";
+import type { Context } from "../context";
 import type { Channel } from "./channel";
 import { describeFailure } from "./Confirm";
+import { DatabaseSelect } from "./DatabaseSelect";
 import { useChannel } from "./hooks";
-import { dangerOf, unsupportedReason, parseLine } from "./commandLine";
+import { dangerOf, lineOf } from "./commandLine";
 import { ReplyView } from "./ReplyView";
 import type { Reply } from "./resp";
-import { show } from "./text";
 import { type Step, stepsOf } from "./trace";
 
 const EXAMPLE = "SET raftkv:example hello NX EX 60";
-// After these commands, the connection could not run RAFT TRACE LAST.
-const LASTING = /^(MULTI|QUIT|RESET|[PS]?(UN)?SUBSCRIBE|RAFT TRACE)\b/i;
+// These commands would change the connection for later requests.
+const LASTING = /^(MULTI|WATCH|QUIT|[PS]?(UN)?SUBSCRIBE|RAFT TRACE)\b/i;
 
 interface Props {
-  cluster: Cluster;
-  address: string;
-  credentials: Credentials | null;
+  context: Context;
+  channel: Channel;
 }
 
 interface Outcome {
@@ -29,21 +28,21 @@ interface Outcome {
   problem?: string;
 }
 
-export function RequestTrace({ cluster, address, credentials }: Props) {
+export function RequestTrace({ context, channel: here }: Props) {
+  const { cluster } = context.live;
   const [line, setLine] = useState(EXAMPLE);
   const [outcome, setOutcome] = useState<Outcome>({});
   const [busy, setBusy] = useState<Channel | null>(null);
   // The leader sees every step. If the browser cannot reach it, use this page's node.
   const leader = leaderOf(cluster);
   const elsewhere = leader !== null && leader.id !== cluster.via ? leader.page : "";
-  const here = useChannel(address, credentials);
-  const there = useChannel(elsewhere, credentials);
-  const isThere = leader !== null && elsewhere !== "" && there?.state.phase === "open";
+  const there = useChannel(elsewhere, context.credentials, context.database);
+  const isThere = leader !== null && there?.state.phase === "open";
   const [channel, node] = isThere ? [there, leader.id] : [here, cluster.via];
 
   const submit = async (event: React.FormEvent) => {
     event.preventDefault();
-    if (channel === null || busy !== null) return;
+    if (busy !== null) return;
     setBusy(channel);
     setOutcome({});
     setOutcome(await follow(channel, node, line));
@@ -56,6 +55,7 @@ export function RequestTrace({ cluster, address, credentials }: Props) {
         Send a command and see where its time goes. The command is really executed.
       </p>
       <form onSubmit={submit}>
+        <DatabaseSelect context={context} />
         <input
           aria-label="Request"
           autoCapitalize="off"
@@ -91,12 +91,12 @@ export function RequestTrace({ cluster, address, credentials }: Props) {
 }
 
 async function follow(channel: Channel, node: string, line: string): Promise<Outcome> {
-  const args = parseLine(line.trim());
-  if (typeof args === "string") return { problem: `Not sent: ${args}.` };
-  const names = args.map(show);
-  if (unsupportedReason(names)) return { problem: `Not sent: ${unsupportedReason(names)}.` };
-  if (dangerOf(names) || LASTING.test(names.join(" "))) {
-    return { problem: `Not sent. ${dangerOf(names)} Use the console under Data for this command.` };
+  const { args, words, problem } = lineOf(line);
+  if (problem) return { problem: `Not sent: ${problem}.` };
+  if (words[0]?.toUpperCase() === "SELECT") return { problem: "Not sent: choose the database from the list." };
+  const danger = dangerOf(words, channel.database);
+  if (danger || LASTING.test(words.join(" "))) {
+    return { problem: `Not sent. ${danger} Use the console under Data for this command.` };
   }
   let reply: Reply;
   try {

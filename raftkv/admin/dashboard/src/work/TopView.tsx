@@ -4,12 +4,13 @@ import { useState } from "react";
 
 import type { Cluster } from "../cluster";
 import { bytes, count, list } from "../format";
+import { linkTo, useRoute } from "../route";
 import type { Channel, Failure } from "./channel";
 import { usePolled } from "./hooks";
 import { Rate, perSecond } from "./Rate";
 import { cannotRelay } from "./relay";
 import type { Reply } from "./resp";
-import { bytesOf, fieldsOf, show, toAddress } from "./text";
+import { bytesOf, fieldsOf, nameOf, toAddress } from "./text";
 import { type HotKey, type Top, topOf } from "./top";
 
 const EVERY_MS = 1000;
@@ -19,8 +20,6 @@ const SHOWN = 15;
 interface Props {
   cluster: Cluster;
   channel: Channel;
-  /** Select the database of a key that is opened. */
-  enter(database: number): void;
 }
 
 async function readTop(channel: Channel, cluster: Cluster): Promise<Top> {
@@ -34,9 +33,10 @@ async function readTop(channel: Channel, cluster: Cluster): Promise<Top> {
   }
 }
 
-export function TopView({ cluster, channel, enter }: Props) {
+export function TopView({ cluster, channel }: Props) {
   const { answer, problem } = usePolled(channel, "top", EVERY_MS, (node) => readTop(node, cluster));
   const [paused, pause] = useState<Top | null>(null);
+  const operate = linkTo({ view: "operate", database: useRoute().database });
   const top = paused ?? (problem ? null : answer);
   if (top === null || !top.isMeasured) {
     return (
@@ -63,7 +63,7 @@ export function TopView({ cluster, channel, enter }: Props) {
         <Missing top={top} />
         <Sources top={top} />
         <p className="legend">
-          Connections with the same host, user and name count as one client. <a href="#operate">Operate</a> lists
+          Connections with the same host, user and name count as one client. <a href={operate}>Operate</a> lists
           each, and can disconnect it.
         </p>
       </section>
@@ -71,7 +71,7 @@ export function TopView({ cluster, channel, enter }: Props) {
         <h2 id="hot">
           Hottest keys {top.isSampled && <small>estimated from a sample of the commands</small>}
         </h2>
-        <Keys keys={top.keys.slice(0, SHOWN)} enter={enter} />
+        <Keys keys={top.keys.slice(0, SHOWN)} />
       </section>
     </>
   );
@@ -131,7 +131,7 @@ function Sources({ top }: { top: Top }) {
   );
 }
 
-function Keys({ keys, enter }: { keys: HotKey[]; enter: Props["enter"] }) {
+function Keys({ keys }: { keys: HotKey[] }) {
   const most = Math.max(0, ...keys.map((one) => one.reads + one.writes));
   if (keys.length === 0) return <p className="nothing">No key is being used.</p>;
   return (
@@ -141,7 +141,7 @@ function Keys({ keys, enter }: { keys: HotKey[]; enter: Props["enter"] }) {
         {keys.map((one, place) => (
           <tr key={one.key === null || one.isCut ? place : `${one.database} ${one.key}`}>
             <th scope="row">
-              <KeyName hot={one} enter={enter} />
+              <KeyName hot={one} />
               {one.database !== 0 && <small>database {one.database}</small>}
             </th>
             <td>
@@ -156,13 +156,9 @@ function Keys({ keys, enter }: { keys: HotKey[]; enter: Props["enter"] }) {
   );
 }
 
-function KeyName({ hot: { key, isCut, database }, enter }: { hot: HotKey; enter: Props["enter"] }) {
+function KeyName({ hot: { key, isCut, database } }: { hot: HotKey }) {
   if (key === null) return <span className="nothing">(a key that you may not read)</span>;
-  const name = show(bytesOf(key)) || "(empty name)";
+  const name = nameOf(bytesOf(key));
   if (isCut) return <>{name} …</>;
-  return (
-    <a href={`#data/${toAddress(key)}`} onClick={() => enter(database)}>
-      {name}
-    </a>
-  );
+  return <a href={linkTo({ view: "data", item: toAddress(key), database })}>{name}</a>;
 }

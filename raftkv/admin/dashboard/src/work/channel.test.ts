@@ -29,9 +29,9 @@ class FakeSocket {
     this.onmessage?.({ data: Uint8Array.from(text, (sign) => sign.charCodeAt(0)).buffer });
   }
 
-  welcome() {
+  welcome(databases = "*2\r\n:0\r\n:3") {
     this.onopen?.();
-    this.say("%1\r\n+proto\r\n:3\r\n");
+    this.say(`%1\r\n+proto\r\n:3\r\n${databases}\r\n`);
   }
 
   close() {}
@@ -43,8 +43,9 @@ class FakeSocket {
 
 const open: Channel[] = [];
 
-function connect(credentials: { user: string; password: string } | null = null): Channel {
-  const channel = new Channel("ws://n1:1/api/client", credentials, () => undefined);
+function connect(credentials: { user: string; password: string } | null = null, database?: number): Channel {
+  const channel = new Channel("ws://n1:1/api/client", credentials, () => undefined, database);
+  channel.open();
   open.push(channel);
   return channel;
 }
@@ -79,7 +80,7 @@ describe("the connection to a node", () => {
     socket.onopen?.();
     expect(socket.sent).toContain("AUTH\r\n$3\r\nann\r\n$3\r\na b\r\n");
     expect(socket.sent).not.toContain("GET");
-    socket.say("%0\r\n");
+    socket.say("%0\r\n*0\r\n");
     socket.say("+1\r\n+");
     socket.say("2\r\n");
     expect(await both).toEqual([
@@ -140,6 +141,41 @@ describe("the connection to a node", () => {
     expect(FakeSocket.all).toHaveLength(2);
   });
 
+  it("sends nothing before its database is selected, also after a restart", () => {
+    const channel = connect(null, 3);
+    for (const _ of [1, 2]) {
+      channel.ask("DEL", "k").catch(() => undefined);
+      const socket = FakeSocket.newest();
+      socket.welcome();
+      expect(socket.sent).toMatch(/SELECT\r\n\$1\r\n3\r\n$/);
+      socket.say("+OK\r\n");
+      expect(socket.sent).toContain("DEL");
+      channel.restart();
+    }
+  });
+
+  it.each(["*1\r\n:3", "-ERR Protocol version is not an integer\r\n-NOPERM No permissions"])(
+    "gives up a database that its user may not use",
+    async (replies) => {
+      const channel = connect(null, 5);
+      const write = fateOf(channel.ask("DEL", "k"));
+      FakeSocket.newest().welcome(replies);
+      FakeSocket.newest().end(1000);
+      vi.advanceTimersByTime(60_000);
+      expect(await write).toBe("refused: This user may not use database 5");
+      expect(FakeSocket.all).toHaveLength(1);
+    },
+  );
+
+  it("never sends a request that was stopped while it waited for a connection", async () => {
+    const channel = connect();
+    const write = fateOf(channel.ask("DEL", "k"));
+    channel.restart();
+    FakeSocket.newest().welcome();
+    expect(await write).toMatch(/^refused/);
+    expect(FakeSocket.newest().sent).not.toContain("DEL");
+  });
+
   it("cuts long requests into messages that a node takes", () => {
     const channel = connect();
     const socket = FakeSocket.newest();
@@ -186,7 +222,7 @@ describe("the connection to a node", () => {
     const channel = connect({ user: "ann", password: "pw" });
     FakeSocket.newest().onopen?.();
     FakeSocket.newest().say("-CLUSTERDOWN no leader elected\r\n");
-    expect(channel.state).toEqual({ phase: "refused", reason: "No leader elected" });
+    expect(channel.state).toMatchObject({ phase: "refused", reason: "No leader elected" });
     vi.advanceTimersByTime(2000);
     FakeSocket.newest().onopen?.();
     FakeSocket.newest().say("-CLUSTERDOWN invalid username-password pair\r\n");

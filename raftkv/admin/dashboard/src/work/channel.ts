@@ -4,7 +4,7 @@
 import { capitalized } from "../format";
 import type { Credentials } from "../login";
 import { Decoder, type Reply, type Argument, encode } from "./resp";
-import { show, textOf } from "./text";
+import { itemsOf, numberOf, show, textOf } from "./text";
 
 const PAUSES_MS = [200, 500, 1000, 2000, 2000, 5000];
 // How long a request waits for a connection.
@@ -41,7 +41,9 @@ export type State =
   | { phase: "open" }
   /** The node requires a login, or rejected the credentials. */
   | { phase: "login"; reason: string }
-  | { phase: "refused"; reason: string };
+  /** The user may not use the channel's database. */
+  | { phase: "forbidden"; reason: string }
+  | { phase: "refused"; reason: string; isTransient?: boolean };
 
 /** Receives a watch's messages: the events of a revision, progress, or its end by compaction. */
 export type WatchListener = (what: "events" | "progress" | "compacted", items: Reply[]) => void;
@@ -52,14 +54,18 @@ interface Waiting {
   fail(failure: Failure): void;
 }
 
-const IGNORED = { settle: () => undefined, fail: () => undefined };
-
 export class Channel {
   state: State = { phase: "connecting" };
   /** Number of connections so far; data read over an earlier one may be stale. */
   generation = 0;
   /** Gets pushes that belong to no watch. */
   onPush: (items: Reply[]) => void = () => undefined;
+  /** Called when an open connection ends, and with it all that the node kept for it. */
+  onLoss: () => void = () => undefined;
+  /** Every request runs in this database, or is refused. */
+  readonly database: number;
+  /** The databases that the user may use; null until a node has named them. */
+  databases: number[] | null = null;
   private socket: WebSocket | null = null;
   private decoder = new Decoder();
   private sent: Waiting[] = [];
@@ -68,15 +74,24 @@ export class Channel {
   /** Failed attempts since the last successful connection. */
   failures = 0;
   private timer = 0;
+  private isStarted = false;
   private isClosed = false;
 
+  /** Leave out `wanted` for commands that use no database. */
   constructor(
     private readonly url: string,
     private readonly credentials: Credentials | null,
     private readonly changed: () => void,
-    readonly database = 0,
+    private readonly wanted?: number,
   ) {
-    this.connect();
+    this.database = wanted ?? 0;
+  }
+
+  /** Connect now, rather than at the first request. */
+  open(): void {
+    if (!this.isStarted) this.connect();
+    this.isStarted = true;
+    this.isClosed = false;
   }
 
   /** Send a request and return its reply, even if that is an error. */
@@ -127,19 +142,24 @@ export class Channel {
 
   /** Abandon the pending requests and reconnect. */
   restart(): void {
-    this.socket?.close();
+    this.close();
+    this.open();
+    this.changed();
   }
 
   close(): void {
+    this.isStarted = false;
     this.isClosed = true;
     window.clearTimeout(this.timer);
     this.drop();
+    this.state = { phase: "connecting" };
     this.giveUp("The connection was closed");
   }
 
   private drop(): void {
     const { socket } = this;
     if (socket !== null) {
+      socket.onopen = null;
       socket.onclose = null;
       socket.onmessage = null;
       socket.close();
@@ -157,34 +177,49 @@ export class Channel {
     this.decoder = new Decoder();
   }
 
+  /** Log in and select the database; no request is sent before both have succeeded. */
   private greet(): void {
+    const step = (args: Argument[], settle: Waiting["settle"]) => this.send({ args, settle, fail: () => undefined });
     const login: Argument[] =
       this.credentials === null ? [] : ["AUTH", this.credentials.user, this.credentials.password];
-    this.send({
-      args: ["HELLO", 3, ...login, "SETNAME", "live-page"],
-      settle: (reply) => {
-        if (reply.kind === "error") {
-          this.rejected(reply.text);
-          return;
-        }
-        // If SELECT fails, the node closes the connection rather than use the wrong database.
-        if (this.database !== 0) this.send({ args: ["SELECT", this.database], ...IGNORED });
-        this.failures = 0;
-        this.generation += 1;
-        this.enter({ phase: "open" });
-        for (const waiting of this.unsent.splice(0)) this.send(waiting);
-      },
-      fail: () => undefined,
+    step(["HELLO", 3, ...login, "SETNAME", "live-page"], (hello) => {
+      if (hello.kind === "error") return this.rejected(hello.text);
+      step(["HELLO", "DATABASES"], (own) => {
+        // A node of 0.7.0 does not know this question.
+        if (own.kind !== "error") this.databases = itemsOf(own).map(numberOf);
+        if (this.wanted !== undefined && this.databases?.includes(this.wanted) === false) return this.forbid();
+        if (this.database === 0) return this.begin();
+        step(["SELECT", this.database], (selected) => {
+          if (selected.kind !== "error") this.begin();
+          else if (/^(NOPERM|ERR)/.test(selected.text)) this.forbid();
+          else this.rejected(selected.text);
+        });
+      });
     });
+  }
+
+  private begin(): void {
+    this.failures = 0;
+    this.generation += 1;
+    this.enter({ phase: "open" });
+    for (const waiting of this.unsent.splice(0)) this.send(waiting);
+  }
+
+  private forbid(): void {
+    const reason = `This user may not use database ${this.database}`;
+    this.drop();
+    this.enter({ phase: "forbidden", reason });
+    this.giveUp(reason);
   }
 
   private rejected(text: string): void {
     // A node without a leader does not use the code WRONGPASS, because it may lack a new password.
     const needsLogin = /^(NOAUTH|WRONGPASS|CLUSTERDOWN invalid username-password)/.test(text);
     const reason = text.startsWith("NOAUTH") ? "" : plain(text);
-    this.enter({ phase: needsLogin ? "login" : "refused", reason });
+    const { isTransient } = failureOf(text);
+    this.enter(needsLogin ? { phase: "login", reason } : { phase: "refused", reason, isTransient });
     this.giveUp(reason || "Log in first");
-    if (needsLogin || !failureOf(text).isTransient) return;
+    if (needsLogin || !isTransient) return;
     this.timer = window.setTimeout(() => {
       this.drop();
       this.connect();
@@ -200,6 +235,7 @@ export class Channel {
   }
 
   private hold(waiting: Waiting): void {
+    this.open();
     this.unsent.push(waiting);
     window.setTimeout(() => {
       if (!this.unsent.includes(waiting)) return;
@@ -250,7 +286,9 @@ export class Channel {
     }
     const pause = PAUSES_MS[Math.min(this.failures, PAUSES_MS.length - 1)];
     this.failures += 1;
-    if (this.state.phase !== "connecting") return;
+    const { state } = this;
+    if (state.phase !== "connecting" && !(state.phase === "refused" && state.isTransient)) return;
+    window.clearTimeout(this.timer);
     this.timer = window.setTimeout(() => this.connect(), pause);
     this.changed();
   }
@@ -258,6 +296,7 @@ export class Channel {
   /** Fail all sent requests with an unknown outcome. */
   private lose(): void {
     this.watches.clear();
+    if (this.state.phase === "open") this.onLoss();
     for (const waiting of this.sent.splice(0)) {
       waiting.fail(new Failure("unknown", "The node did not reply", true));
     }

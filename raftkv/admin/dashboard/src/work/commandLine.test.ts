@@ -1,6 +1,6 @@
 import { describe, expect, it } from "vitest";
 
-import { catalogueOf, dangerOf, matches, unsupportedReason, parseLine } from "./commandLine";
+import { catalogueOf, dangerOf, lineOf, matches, unsupportedReason, parseLine } from "./commandLine";
 import { Decoder, type Reply } from "./resp";
 import { show } from "./text";
 
@@ -23,12 +23,12 @@ describe("a line of the console", () => {
   ])("%j", (line, expected) => expect(args(line)).toEqual(expected));
 
   it("is dangerous by what it does, however it is written", () => {
-    expect(dangerOf(["flushall", "ASYNC"])).toMatch(/every key/);
-    expect(dangerOf(["raft", "member", "remove", "n1"])).not.toBe("");
-    expect(dangerOf(["raft", "on", "@leader", "raft", "member", "remove", "n1"])).toMatch(/membership/);
-    expect(dangerOf(["KV", "FLUSHDB", "0"])).not.toBe("");
-    expect(dangerOf(["GET", "FLUSHALL"])).toBe("");
-    expect(dangerOf(["FLUSHALLS"])).toBe("");
+    expect(dangerOf(["flushall", "ASYNC"], 0)).toMatch(/every key/);
+    expect(dangerOf(["raft", "member", "remove", "n1"], 0)).not.toBe("");
+    expect(dangerOf(["raft", "on", "@leader", "raft", "member", "remove", "n1"], 0)).toMatch(/membership/);
+    expect(dangerOf(["KV", "FLUSHDB", "0"], 0)).not.toBe("");
+    expect(dangerOf(["GET", "FLUSHALL"], 0)).toBe("");
+    expect(dangerOf(["FLUSHALLS"], 0)).toBe("");
     expect(unsupportedReason(["client", "reply", "off"])).not.toBe("");
     expect(unsupportedReason(["CLIENT", "LIST"])).toBe("");
   });
@@ -72,4 +72,29 @@ describe("the catalogue", () => {
     expect(names("set a b")).toEqual(["SET"]);
     expect(names("nothing")).toEqual([]);
   });
+});
+
+describe("a line with a password", () => {
+  it.each([
+    ["auth ann s3 cret", "auth"],
+    ['AUTH "s3cret', "AUTH"],
+    ["HELLO 3 AUTH ann s3cret", "HELLO 3 AUTH"],
+    ["ACL SETUSER ann on >s3 +cret", "ACL SETUSER ann on"],
+    ["ACL SETUSER >s3cret", "ACL SETUSER"],
+    ["ACL SETUSER ann ~* s3cret", "ACL SETUSER ann ~*"],
+    ['ACL SETUSER ann "~* >s3cret"', "ACL SETUSER ann"],
+    ["ACL SETUSR ann <s3cret", "ACL SETUSR ann"],
+    ["CONFIG SET maxmemory 1 masterauth s3cret", "CONFIG SET maxmemory 1 masterauth"],
+    ["MIGRATE h 1 k 0 5 AUTH s3cret", "MIGRATE h 1 k 0 5 AUTH"],
+    ["RAFT ON * CONFIG SET requirepass s3cret", "RAFT ON * CONFIG SET requirepass"],
+    ["KV ONCE 1 2 3 ACL SETUSER ann #5e88", "KV ONCE 1 2 3 ACL SETUSER ann"],
+    ["SET url redis://:s3cret@host", "SET url"],
+  ])("is cut short: %s", (typed, shown) => {
+    expect(lineOf(typed).text).toBe(`${shown} (redacted)`);
+  });
+
+  it.each(["GET auth", "HSET auth  a b", "CONFIG GET requirepass", "ACL SETUSER ann on db=3 (~a* +get) allkeys"])(
+    "is not mistaken for %s",
+    (typed) => expect(lineOf(typed)).toMatchObject({ text: typed, secrets: [] }),
+  );
 });

@@ -1,7 +1,8 @@
 // Console input: argument parsing, completion and warnings for dangerous commands. Pure.
 
 import type { Reply } from "./resp";
-import { fieldsOf, itemsOf, textOf, utf8 } from "./text";
+import { HIDDEN, publicLength } from "./secrets";
+import { fieldsOf, itemsOf, show, textOf, utf8 } from "./text";
 
 const ESCAPES: Record<string, string> = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
 
@@ -51,6 +52,31 @@ export function parseLine(line: string): Uint8Array[] | string {
     args.push(Uint8Array.from(bytes));
   }
   return args;
+}
+
+export interface Line {
+  /** As it was typed, but without secrets. */
+  text: string;
+  args: Uint8Array[];
+  /** The arguments as text. */
+  words: string[];
+  secrets: string[];
+  /** Why the line must not be sent; empty if it may be. */
+  problem: string;
+}
+
+export function lineOf(typed: string): Line {
+  const parsed = parseLine(typed);
+  const isValid = typeof parsed !== "string";
+  const words = isValid ? parsed.map(show) : typed.split(/[\s"']+/).filter(Boolean);
+  const length = publicLength(words);
+  return {
+    text: length < words.length ? [...words.slice(0, length), HIDDEN].join(" ") : typed.trim(),
+    args: isValid ? parsed : [],
+    words,
+    secrets: words.slice(length),
+    problem: isValid ? unsupportedReason(words) : parsed,
+  };
 }
 
 export interface Command {
@@ -116,7 +142,8 @@ export function matches(line: string, commands: Command[]): Command[] {
 // Commands that are irreversible or affect other clients, with their warnings.
 const DANGERS: [RegExp, string][] = [
   [/^FLUSHALL\b/, "It deletes every key of every database."],
-  [/^(KV )?FLUSHDB\b/, "It deletes every key of the database."],
+  [/^FLUSHDB\b/, "It deletes every key of the database."],
+  [/^KV FLUSHDB\b/, "It deletes every key of that database."],
   [/^SWAPDB\b/, "It swaps two databases for all clients."],
   [
     /^(SCRIPT|FUNCTION) FLUSH\b/,
@@ -132,15 +159,15 @@ const DANGERS: [RegExp, string][] = [
   [/^KV LEASE REVOKE\b/, "All keys that are bound to the lease are deleted."],
   [
     /^KEYS\b/,
-    "It scans every key at once, which is slow on a large dataset. Use the key tree instead.",
+    "It scans every key of the database at once, which is slow on a large dataset. Use the key tree instead.",
   ],
 ];
 
 /** Return the warning for a dangerous command; empty for other commands. */
-export function dangerOf(args: string[]): string {
-  if (/^RAFT ON$/i.test(args.slice(0, 2).join(" "))) return dangerOf(args.slice(3));
+export function dangerOf(args: string[], database: number): string {
+  if (/^RAFT ON$/i.test(args.slice(0, 2).join(" "))) return dangerOf(args.slice(3), database);
   const start = args.slice(0, 3).join(" ").toUpperCase();
-  return DANGERS.find(([name]) => name.test(start))?.[1] ?? "";
+  return DANGERS.find(([name]) => name.test(start))?.[1].replace("the database", `database ${database}`) ?? "";
 }
 
 /** Return why the console does not support a command; empty if it does. */
@@ -150,6 +177,7 @@ export function unsupportedReason(args: string[]): string {
   if (start.startsWith("HELLO")) return "the page sends HELLO itself. Use Log in at the top";
   if (start.startsWith("AUTH"))
     return "use Log in at the top, which applies to the whole page";
+  if (/^RESET\b/.test(start)) return "it would log the console out. Use DISCARD, UNSUBSCRIBE or Log out";
   if (start.startsWith("MONITOR"))
     return "its output is too much for this page: use raftkv cli or redis-cli";
   return "";

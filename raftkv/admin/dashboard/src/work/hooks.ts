@@ -1,6 +1,6 @@
 // React hooks for connections and queries.
 
-import { useCallback, useEffect, useReducer, useRef, useState } from "react";
+import { useCallback, useEffect, useMemo, useReducer, useRef, useState } from "react";
 
 import type { Credentials } from "../login";
 import { Channel, Failure } from "./channel";
@@ -15,21 +15,25 @@ export function urlOf(address: string): string {
   return `${scheme}://${address}/api/client`;
 }
 
-/** Return a connection to the node at an address, reopened if it is lost or its purpose changes. */
+/**
+ * Return a connection to the node at an address; null without one. In every render, it has exactly
+ * this user and database. It is reopened if it is lost or its purpose changes.
+ */
 export function useChannel(
   address: string,
   credentials: Credentials | null,
-  database = 0,
+  database?: number,
   purpose = "",
 ): Channel | null {
   const [, changed] = useReducer((count: number) => count + 1, 0);
-  const [channel, setChannel] = useState<Channel | null>(null);
+  const channel = useMemo(
+    () => (address ? new Channel(urlOf(address), credentials, changed, database) : null),
+    [address, credentials, database, purpose],
+  );
   useEffect(() => {
-    if (!address) return undefined;
-    const own = new Channel(urlOf(address), credentials, changed, database);
-    setChannel(own);
-    return () => own.close();
-  }, [address, credentials, database, purpose]);
+    channel?.open();
+    return () => channel?.close();
+  }, [channel]);
   return channel;
 }
 

@@ -3,7 +3,8 @@
 import { useEffect, useReducer, useRef, useState } from "react";
 
 import { type Channel, Failure } from "./channel";
-import { binaryOf, itemsOf, numberOf, rawOf, textOf, utf8 } from "./text";
+import { searchOf } from "./search";
+import { type Binary, binaryOf, bytesOf, itemsOf, numberOf, rawOf, textOf } from "./text";
 import { type Group, add, newGroup } from "./tree";
 
 const PAGE = 1000;
@@ -26,6 +27,8 @@ export interface Keys {
   /** Whether the scan is complete. */
   isAll: boolean;
   problem: string;
+  /** The keys that the search names exactly, and that were not found. */
+  absent: Binary[];
   /** Continue the scan up to `KEYS_MAX` keys. */
   more(): void;
   /** Start a new scan. */
@@ -46,11 +49,6 @@ interface Walk {
   isLooking: boolean;
   isAll: boolean;
   problem: string;
-}
-
-/** Return the glob pattern for a search; plain text matches anywhere in the key. */
-export function patternOf(search: string): string {
-  return /[*?[]/.test(search) ? search : `*${search}*`;
 }
 
 function begin(count: number, search: string): Walk {
@@ -137,6 +135,7 @@ export function useKeys(channel: Channel, search: string, count: number): Keys {
   const walk = shown.current;
   return {
     ...walk,
+    absent: search && walk.search === search ? searchOf(search).names.filter((name) => !walk.seen.has(name)) : [],
     more: () => {
       walk.wanted = KEYS_MAX;
       resume.current();
@@ -150,16 +149,20 @@ export function useKeys(channel: Channel, search: string, count: number): Keys {
 }
 
 async function step(channel: Channel, search: string, walk: Walk): Promise<void> {
-  const match = search ? ["MATCH", patternOf(search)] : [];
-  const [page, total, exact] = await Promise.all([
-    channel.ask("SCAN", walk.cursor, ...match, "COUNT", PAGE),
+  const { pattern, names } = searchOf(search);
+  // Look up the exact names too, so that they appear before the scan reaches them.
+  const exact = search && walk.cursor === "0" ? names : [];
+  const [page, total, ...counts] = await Promise.all([
+    channel.ask("SCAN", walk.cursor, ...(search ? ["MATCH", bytesOf(pattern)] : []), "COUNT", PAGE),
     channel.ask("DBSIZE"),
-    // Look up the exact name too, so that it appears before the scan reaches it.
-    search && walk.cursor === "0" ? channel.ask("EXISTS", search) : null,
+    // The user may have no permission for a key of that name.
+    ...exact.map((name) => channel.request(["EXISTS", bytesOf(name)])),
   ]);
-  const [cursor, names] = itemsOf(page);
-  const found = itemsOf(names).map((name) => binaryOf(rawOf(name)));
-  if (exact !== null && numberOf(exact) === 1) found.unshift(binaryOf(utf8(search)));
+  const [cursor, scanned] = itemsOf(page);
+  const found = [
+    ...exact.filter((_, place) => numberOf(counts[place]) === 1),
+    ...itemsOf(scanned).map((name) => binaryOf(rawOf(name))),
+  ];
   for (const key of found) {
     if (walk.seen.has(key)) continue;
     walk.seen.add(key);

@@ -1,46 +1,68 @@
 // The views that send commands. They are bundled separately and loaded on demand.
 
-import { useState } from "react";
+import { useEffect } from "react";
 
-import type { Live } from "../live";
-import type { Credentials } from "../login";
-import { LoginForm } from "../LoginForm";
+import type { Context } from "../context";
+import { go, linkTo, routeOf, useRoute } from "../route";
 import { DataView } from "./DataView";
+import { EVERY_DATABASE } from "./DatabaseSelect";
 import { useChannel } from "./hooks";
 import { OperateView } from "./OperateView";
+import { RequestTrace } from "./RequestTrace";
 import { TopView } from "./TopView";
 import "./work.css";
-
-export { RequestTrace } from "./RequestTrace";
 
 // Show an error after this many failed connection attempts, which take a few seconds.
 const FAILURES = 5;
 
 interface Props {
-  view: "top" | "data" | "operate";
-  live: Live;
-  credentials: Credentials | null;
-  logIn(credentials: Credentials | null): void;
+  view: "top" | "data" | "operate" | "replication";
+  context: Context;
 }
 
-export default function Work({ view, live, credentials, logIn }: Props) {
+export default function Work({ view, context }: Props) {
+  const { live, credentials, database } = context;
   const { address, cluster } = live;
-  const [database, enter] = useState(0);
+  const route = useRoute();
+  const hasKeys = view === "data" || view === "replication";
   // One connection per view: Data's requests may wait for a leader, and must not block Operate.
-  const channel = useChannel(address, credentials, database, view);
-  if (channel === null) return null;
-  const { state } = channel;
-  if (state.phase === "login") {
+  const channel = useChannel(address, credentials, hasKeys ? database : undefined, view);
+  const state = channel?.state;
+  const databases = channel?.databases ?? context.databases ?? EVERY_DATABASE;
+  const isForbidden = state?.phase === "forbidden";
+  // Only a session that has just begun may be led to another database.
+  const isAstray =
+    isForbidden &&
+    context.databases === null &&
+    (route.database === undefined || route.item === undefined) &&
+    databases.length > 0 &&
+    !databases.includes(database);
+
+  useEffect(() => {
+    if (state?.phase === "login") context.rejected(state.reason);
+    if (state?.phase !== "open" && !isForbidden) return;
+    context.accepted(databases);
+    // The user may have navigated since this render.
+    const now = routeOf(window.location.hash);
+    if (!hasKeys || now.database !== route.database) return;
+    go({ ...now, database: isAstray ? databases[0] : database }, "replaceState");
+  }, [state, route.database]);
+
+  if (channel === null || state?.phase === "login" || isAstray) return null;
+  if (isForbidden) {
     return (
-      <LoginForm
-        reason={state.reason}
-        submit={logIn}
-        cancel={credentials === null ? undefined : () => logIn(null)}
-        isPart
-      />
+      <p className="notice bad" role="alert">
+        {context.account ?? "The user default"} may not use database {database}.
+        {databases.map((one) => (
+          <span key={one}>
+            {" "}
+            {one !== database && <a href={linkTo({ view, database: one })}>Database {one}</a>}
+          </span>
+        ))}
+      </p>
     );
   }
-  if (state.phase === "refused") {
+  if (state?.phase === "refused") {
     return (
       <p className="notice bad" role="alert">
         {cluster.via} does not accept commands from this page. {state.reason}.
@@ -48,8 +70,7 @@ export default function Work({ view, live, credentials, logIn }: Props) {
     );
   }
   const via = cluster.nodes.find((node) => node.id === cluster.via);
-  const shared = { cluster, channel, address, credentials };
-  const isStuck = state.phase === "connecting" && channel.failures >= FAILURES;
+  const isStuck = state?.phase === "connecting" && channel.failures >= FAILURES;
   return (
     <>
       {isStuck && (
@@ -60,9 +81,10 @@ export default function Work({ view, live, credentials, logIn }: Props) {
           )}
         </p>
       )}
-      {view === "top" && <TopView cluster={cluster} channel={channel} enter={enter} />}
-      {view === "data" && <DataView {...shared} key={database} database={database} enter={enter} />}
-      {view === "operate" && <OperateView {...shared} />}
+      {view === "top" && <TopView cluster={cluster} channel={channel} />}
+      {view === "data" && <DataView context={context} channel={channel} />}
+      {view === "replication" && <RequestTrace context={context} channel={channel} />}
+      {view === "operate" && <OperateView {...{ cluster, channel, address, credentials }} />}
     </>
   );
 }
