@@ -48,7 +48,7 @@ function length(ms: number): string {
   return ms < 1000 ? `${ms} ms` : duration(ms);
 }
 
-function Countdown({ to_ms }: { to_ms: number }) {
+export function Countdown({ to_ms }: { to_ms: number }) {
   const [, setNow] = useState(0);
   useEffect(() => {
     const timer = window.setInterval(() => setNow(Date.now()), 500);

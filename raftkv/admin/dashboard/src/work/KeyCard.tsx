@@ -1,25 +1,24 @@
-// One key: its value, TTL and history, updated live.
+// One key: its value, TTL and history, updated live. Its buttons only open the dialog that writes.
 
 import { useEffect, useState } from "react";
 
 import { bytes, count } from "../format";
-import { type Channel, Failure, type WatchListener } from "./channel";
-import { Confirm, type Plan } from "./Confirm";
-import { writeAt } from "./edit";
+import type { Channel, WatchListener } from "./channel";
+import { Done, ignoreRepeat } from "./Confirm";
+import { TYPES, labelOf } from "./dataTypes";
+import { Editor } from "./Editor";
 import { Expiry } from "./Expiry";
 import { useQuery } from "./hooks";
-import { TtlEditor } from "./TtlEditor";
-import { TYPES } from "./dataTypes";
 import { KeyHistory } from "./KeyHistory";
-import { type Found, PAGE, type Value, readKey } from "./read";
+import { type Found, PAGE, readKey } from "./read";
 import { StreamGroups } from "./StreamGroups";
-import { type Binary, bytesOf, readable, show } from "./text";
+import { type Binary, bytesOf, nameOf, readable } from "./text";
 import { ValueView } from "./ValueView";
+import { type Write, creation, deletion, expiry } from "./writes";
 
 const SHOWN_MS = 4000;
 // Polling interval for users who are not allowed to watch the key.
 const UNWATCHED_MS = 2000;
-const NOTHING: Value = { kind: "string", length: 0, text: new Uint8Array(), items: [] };
 
 interface Props {
   channel: Channel;
@@ -32,45 +31,39 @@ interface Props {
 export function KeyCard({ channel, name, isLed, leave }: Props) {
   const key = bytesOf(name);
   const [most, setMost] = useState(PAGE);
-  const { answer, problem, again } = useQuery(channel, `${most} ${name}`, async (node) => ({
+  const { answer, problem, again } = useQuery(channel, name, async (node) => ({
     found: await readKey(node, key, most),
   }));
+  useEffect(again, [again, most]);
   const isWatched = useWatch(channel, name, again);
   useEffect(() => {
     if (isWatched || problem) return undefined;
     const timer = window.setInterval(again, UNWATCHED_MS);
     return () => window.clearInterval(timer);
   }, [isWatched, problem, again]);
-  const [plan, setPlan] = useState<Plan | null>(null);
+  const [wanted, setWanted] = useState<Write | null>(null);
   const [done, setDone] = useState("");
-  // Keep showing the previous result while more items load.
-  const [last, setLast] = useState(answer);
-  useEffect(() => {
-    if (answer !== null) setLast(answer);
-  }, [answer]);
-  const found = (answer ?? last)?.found;
-  const [isEdited, setEdited] = useState(false);
-  const [kept, keep] = useState<Value>(NOTHING);
-  const value = found?.value;
-  useEffect(() => {
-    if (value) keep(value);
-  }, [value]);
+  const offer = (write: Write) => {
+    setDone("");
+    setWanted(write);
+  };
+  const found = answer?.found;
   const isNew = useFresh(found?.revision ?? 0);
   let freshness = isWatched ? "Updates live" : "";
   if (isNew) freshness = "Changed just now";
   if (!isLed) freshness = "No leader: may be stale";
 
   return (
-    <section className="card key" aria-labelledby="key">
+    <section className="card key" aria-labelledby="key" onKeyDownCapture={ignoreRepeat}>
       <header>
         <button type="button" className="back" onClick={leave}>
           All keys
         </button>
-        <h2 id="key">{show(key) || "(empty name)"}</h2>
+        <h2 id="key">{nameOf(key)}</h2>
         {readable(key) === null && <span className="badge">binary name</span>}
-        {found && <span className="badge">{TYPES[found.value.kind].label ?? found.value.kind}</span>}
+        {found && <span className="badge">{labelOf(found.value.kind)}</span>}
         <small role="status" className={isNew && isLed ? "fresh-news" : ""}>
-          {done || (found ? freshness : "")}
+          {found && freshness}
         </small>
       </header>
       {problem && (
@@ -80,41 +73,44 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
       )}
       {found && <Facts channel={channel} name={name} found={found} />}
       {found?.value.kind === "stream" && <StreamGroups channel={channel} name={name} />}
-      {found !== undefined && (
+      {found && (
+        <ValueView keyName={key} found={found} more={() => setMost(most + 5 * PAGE)} offer={offer}>
+          <button type="button" onClick={() => offer(expiry(key, found))}>
+            Set TTL
+          </button>
+          <button type="button" onClick={() => offer(deletion(key, found))}>
+            Delete
+          </button>
+        </ValueView>
+      )}
+      {found === null && (
         <>
-          <ValueView
-            channel={channel}
-            name={name}
-            value={found?.value ?? (isEdited ? { ...kept, items: [] } : NOTHING)}
-            isGone={found === null}
-            more={() => setMost(most + 5 * PAGE)}
-            plan={setPlan}
-            edited={setEdited}
-            create={(kind) => keep({ ...NOTHING, kind })}
-          >
-            {found && (
-              <>
-                <TtlEditor channel={channel} name={name} endsAt_ms={found.endsAt_ms} />
-                <button type="button" onClick={() => setPlan(deletion(channel, name, found))}>
-                  Delete
-                </button>
-              </>
-            )}
-          </ValueView>
-          <KeyHistory channel={channel} name={name} found={found} plan={setPlan} />
+          <p className="nothing">There is no such key. It appears here once it is created.</p>
+          <div className="actions">
+            <button type="button" onClick={() => offer(creation(key, "string"))}>
+              Create as a string
+            </button>
+            <button type="button" onClick={() => offer(creation(key, "ReJSON-RL"))}>
+              Create as JSON
+            </button>
+          </div>
         </>
       )}
-      {plan && (
-        <Confirm
-          plan={plan}
+      {found !== undefined && <KeyHistory channel={channel} name={name} found={found} reading={answer} offer={offer} />}
+      {wanted && (
+        <Editor
+          channel={channel}
+          keyName={key}
+          revision={found?.revision ?? 0}
+          wanted={wanted}
           close={(result) => {
-            setPlan(null);
+            setWanted(null);
             setDone(result);
             again();
-            window.setTimeout(() => setDone(""), SHOWN_MS);
           }}
         />
       )}
+      <Done text={done} clear={setDone} />
     </section>
   );
 }
@@ -191,21 +187,4 @@ function Facts({ channel, name, found }: { channel: Channel; name: Binary; found
       </div>
     </dl>
   );
-}
-
-function deletion(channel: Channel, name: Binary, found: Found): Plan {
-  const key = bytesOf(name);
-  const [one, many] = TYPES[found.value.kind].nouns;
-  const amount = `${count(found.value.length)} ${found.value.length === 1 ? one : many}`;
-  return {
-    title: `Delete ${show(key)}?`,
-    meaning: `The key and its ${amount} will be deleted. If another client changes the key first, nothing is deleted.`,
-    action: "Delete",
-    isDestructive: true,
-    done: "Deleted",
-    run: async () => {
-      if (await writeAt(channel, key, found.revision, [["DEL", key]])) return;
-      throw new Failure("refused", "the key has just changed. Review it and try again");
-    },
-  };
 }

@@ -6,7 +6,7 @@ import { type Cluster, type Node, isAlive } from "../cluster";
 import type { Credentials } from "../login";
 import { type Channel, Failure } from "./channel";
 import { Clients } from "./Clients";
-import { Confirm } from "./Confirm";
+import { Confirm, Done } from "./Confirm";
 import { useChannel } from "./hooks";
 import { Members } from "./Members";
 import { AclLog, SlowLog } from "./NodeLogs";
@@ -35,9 +35,7 @@ export function OperateView({ cluster, channel, address, credentials }: Props) {
   };
   return (
     <>
-      <p role="status" className={done ? "notice" : "hidden"}>
-        {done}
-      </p>
+      <Done text={done} clear={setDone} />
       <Members
         cluster={cluster}
         address={address}

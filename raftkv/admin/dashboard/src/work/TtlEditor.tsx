@@ -1,88 +1,71 @@
-// Sets or removes a key's TTL.
+// Asks when a key or a field expires.
 
-import { useState } from "react";
+import { Failure } from "./channel";
+import type { Question } from "./edit";
+import { Countdown } from "./Expiry";
 
-import type { Channel } from "./channel";
-import { describeFailure } from "./Confirm";
-import { type Binary, bytesOf } from "./text";
+const UNITS = { seconds: 1000, minutes: 60_000, hours: 3_600_000, days: 86_400_000 };
+// A node would reject a far longer TTL only after it has written the value.
+const TTL_MS_MAX = 36_500 * UNITS.days;
 
-const UNITS: [name: string, ms: number][] = [
-  ["seconds", 1000],
-  ["minutes", 60_000],
-  ["hours", 3_600_000],
-  ["days", 86_400_000],
-];
-
-interface Props {
-  channel: Channel;
-  name: Binary;
-  endsAt_ms: number | null;
+export interface Choice {
+  /** Empty until the user has chosen. */
+  mode: "" | "never" | "kept" | "new";
+  amount: string;
+  unit: keyof typeof UNITS;
 }
 
-export function TtlEditor({ channel, name, endsAt_ms }: Props) {
-  const [isOpen, setOpen] = useState(false);
-  const [amount, setAmount] = useState("10");
-  const [unit, setUnit] = useState("60000");
-  const [problem, setProblem] = useState("");
-  const key = bytesOf(name);
+/** Propose the former deadline. If that has passed or is unknown, the user must choose. */
+export function proposal({ endsAt_ms, isNew }: Question): Choice {
+  const former = endsAt_ms === null ? "never" : (endsAt_ms ?? 0) > Date.now() ? "kept" : "";
+  return { mode: isNew ? "new" : former, amount: "10", unit: "minutes" };
+}
 
-  const act = async (...args: Parameters<Channel["ask"]>) => {
-    try {
-      await channel.ask(...args);
-      setProblem("");
-      setOpen(false);
-    } catch (error) {
-      setProblem(describeFailure(error));
-    }
-  };
-  if (!isOpen) {
-    return (
-      <button type="button" onClick={() => setOpen(true)}>
-        Set TTL
-      </button>
-    );
-  }
-  const ms = Math.round(Number(amount) * Number(unit));
-  const isGood = Number.isFinite(ms) && ms > 0;
+/** Return the chosen TTL in milliseconds, or null for none. Throws a `Failure` if there is no valid choice. */
+export function ttlOf({ of, endsAt_ms }: Question, { mode, amount, unit }: Choice): number | null {
+  if (mode === "never") return null;
+  const ms = Math.round(mode === "new" ? Number(amount) * UNITS[unit] : (endsAt_ms ?? 0) - Date.now());
+  if (ms > 0 && ms <= TTL_MS_MAX) return ms;
+  throw new Failure("refused", mode === "new" ? "the TTL must be between 1 ms and 100 years" : `choose when the ${of} expires`);
+}
+
+export function TtlEditor(props: { question: Question; choice: Choice; choose(choice: Choice): void }) {
+  const { question, choice, choose } = props;
+  const { of, endsAt_ms } = question;
+  const option = (mode: Choice["mode"], label: React.ReactNode) => (
+    <label>
+      <input type="radio" name={of} checked={choice.mode === mode} onChange={() => choose({ ...choice, mode })} /> {label}
+    </label>
+  );
+  const isPast = typeof endsAt_ms === "number" && endsAt_ms <= Date.now();
   return (
-    <form
-      className="lifetime"
-      onSubmit={(event) => {
-        event.preventDefault();
-        if (isGood) void act("PEXPIRE", key, ms);
-      }}
-    >
-      <label>
-        Expires in{" "}
+    <fieldset className="lifetime">
+      <legend>
+        {isPast && "Its TTL has run out. "}
+        {endsAt_ms === undefined && "Its former TTL is unknown. "}
+        The {of} expires
+      </legend>
+      {option("never", "never")}
+      {typeof endsAt_ms === "number" && !isPast && option("kept", <>as before, <Countdown to_ms={endsAt_ms} /></>)}
+      <span>
+        {option("new", "in")}{" "}
         <input
+          aria-label={`TTL of the ${of}`}
           inputMode="decimal"
           size={5}
-          autoFocus
-          value={amount}
-          onChange={(event) => setAmount(event.target.value)}
-        />
-      </label>
-      <select aria-label="Unit" value={unit} onChange={(event) => setUnit(event.target.value)}>
-        {UNITS.map(([word, length]) => (
-          <option key={word} value={length}>
-            {word}
-          </option>
-        ))}
-      </select>
-      <button type="submit" className="main" aria-disabled={!isGood}>
-        Set
-      </button>
-      {endsAt_ms !== null && (
-        <button type="button" onClick={() => void act("PERSIST", key)}>
-          Remove TTL
-        </button>
-      )}
-      <button type="button" onClick={() => setOpen(false)}>
-        Cancel
-      </button>
-      <p role="alert" className="refusal">
-        {problem}
-      </p>
-    </form>
+          value={choice.amount}
+          onChange={(event) => choose({ ...choice, mode: "new", amount: event.target.value })}
+        />{" "}
+        <select
+          aria-label="Unit"
+          value={choice.unit}
+          onChange={(event) => choose({ ...choice, mode: "new", unit: event.target.value as Choice["unit"] })}
+        >
+          {Object.keys(UNITS).map((word) => (
+            <option key={word}>{word}</option>
+          ))}
+        </select>
+      </span>
+    </fieldset>
   );
 }

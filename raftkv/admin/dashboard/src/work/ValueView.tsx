@@ -3,24 +3,11 @@
 import { useState } from "react";
 
 import { bytes, count } from "../format";
-import { type Channel, Failure } from "./channel";
-import { type Plan, describeFailure } from "./Confirm";
-import { Editor } from "./Editor";
-import { change } from "./edit";
-import { type Item, type Kind, READ_BYTES_MAX, STRING_BYTES_MAX, TYPES, contentOf, removalOf } from "./dataTypes";
-import type { Value } from "./read";
-import {
-  type Binary,
-  binaryOf,
-  bytesOf,
-  dump,
-  indented,
-  isEditable,
-  printableJson,
-  readable,
-  show,
-  truncated,
-} from "./text";
+import { type Item, READ_BYTES_MAX, STRING_BYTES_MAX, TYPES } from "./dataTypes";
+import { Countdown } from "./Expiry";
+import type { Found, Value } from "./read";
+import { binaryOf, dump, indented, isEditable, nameOf, printableJson, readable, show, truncated } from "./text";
+import { type Write, addition, anItem, edit, removal } from "./writes";
 
 // Maximum bytes shown of a binary string.
 const DUMP_BYTES_MAX = 4096;
@@ -28,60 +15,25 @@ const DUMP_BYTES_MAX = 4096;
 const CELL_BYTES_MAX = 500;
 
 interface Props {
-  channel: Channel;
-  name: Binary;
-  value: Value;
-  /** Whether the key does not exist. */
-  isGone: boolean;
+  keyName: Uint8Array;
+  found: Found;
   more(): void;
-  plan(plan: Plan): void;
-  /** Called when editing starts or ends, so that a draft survives the key's deletion. */
-  edited(isEdited: boolean): void;
-  /** Chooses the type of a key that does not exist yet. */
-  create(kind: Kind): void;
+  offer(write: Write): void;
   /** Actions on the whole key. */
   children: React.ReactNode;
 }
 
 export function ValueView(props: Props) {
-  return TYPES[props.value.kind].text ? <Text {...props} /> : <Table {...props} />;
+  return TYPES[props.found.value.kind].text ? <Text {...props} /> : <Table {...props} />;
 }
 
-function Text({ channel, name, value, isGone, edited, create, children }: Props) {
-  const [isEdited, setEdited] = useState(false);
-  const edit = (isBegun: boolean) => {
-    setEdited(isBegun);
-    edited(isBegun);
-  };
-  const begin = (kind: Kind) => {
-    create(kind);
-    edit(true);
-  };
+function Text({ keyName, found, offer, children }: Props) {
+  const { value } = found;
   const { isJson } = TYPES[value.kind];
   const text = isJson ? printableJson(value.text) : readable(value.text);
   const isWhole = value.text.length === value.length;
   const pretty = text !== null && isWhole ? indented(text) : null;
   const [isRaw, setRaw] = useState(false);
-  if (isEdited) {
-    const whole = { name: new Uint8Array(), values: isGone ? [] : [value.text] };
-    const part = contentOf(value.kind, bytesOf(name), whole);
-    return part && <Editor channel={channel} part={part} close={() => edit(false)} />;
-  }
-  if (isGone) {
-    return (
-      <>
-        <p className="nothing">There is no such key. It appears here once it is created.</p>
-        <div className="actions">
-          <button type="button" onClick={() => begin("string")}>
-            Create as a string
-          </button>
-          <button type="button" onClick={() => begin("ReJSON-RL")}>
-            Create as JSON
-          </button>
-        </div>
-      </>
-    );
-  }
   if (isJson && value.length > READ_BYTES_MAX) {
     return (
       <>
@@ -116,7 +68,7 @@ function Text({ channel, name, value, isGone, edited, create, children }: Props)
       )}
       <div className="actions">
         {mayEdit && (
-          <button type="button" onClick={() => edit(true)}>
+          <button type="button" onClick={() => offer(edit(keyName, found))}>
             Edit
           </button>
         )}
@@ -131,19 +83,16 @@ function Text({ channel, name, value, isGone, edited, create, children }: Props)
   );
 }
 
-function Table({ channel, name, value, more, plan, edited: inform, children }: Props) {
-  const [edited, setEdited] = useState<Binary | null>(null);
-  const edit = (item: Binary | null) => {
-    setEdited(item);
-    inform(item !== null);
+function Table({ keyName, found, more, offer, children }: Props) {
+  const { kind, length, items } = found.value;
+  const { columns = [], nouns: [, many] } = TYPES[kind];
+  // The row of an element follows its content, so that a focused button stays with it when the list shifts.
+  const counts = new Map<string, number>();
+  const idOf = (item: Item) => {
+    const id = binaryOf(kind === "list" ? truncated(item.values[0] ?? item.name, CELL_BYTES_MAX) : item.name);
+    counts.set(id, (counts.get(id) ?? 0) + 1);
+    return `${kind} ${counts.get(id)} ${id}`;
   };
-  const { kind, length } = value;
-  // Keep the row being edited, even if the item was deleted.
-  const isLost = edited !== null && !value.items.some((item) => binaryOf(item.name) === edited);
-  const items = isLost ? [...value.items, { name: bytesOf(edited), values: [] }] : value.items;
-  const { columns = [] } = TYPES[kind];
-  const [one, many] = TYPES[kind].nouns;
-  const key = bytesOf(name);
   return (
     <>
       <div className="scroll items" tabIndex={0} role="region" aria-label={`The ${many}`}>
@@ -162,38 +111,31 @@ function Table({ channel, name, value, more, plan, edited: inform, children }: P
           </thead>
           <tbody>
             {items.map((item) => {
-              const id = binaryOf(item.name);
-              const part = contentOf(kind, key, item);
-              const mayEdit =
-                part?.seen && part.seen.length <= STRING_BYTES_MAX && isEditable(part.seen);
-              const label = show(item.name) || "(empty)";
+              const [content] = item.values;
+              const mayEdit = TYPES[kind].edit && content && content.length <= STRING_BYTES_MAX && isEditable(content);
+              const label = nameOf(item.name);
               return (
-                <tr key={id}>
+                <tr key={idOf(item)}>
                   <th scope="row">{label}</th>
                   {columns.length > 1 && (
                     <td>
-                      {edited === id && part !== null ? (
-                        <Editor channel={channel} part={part} close={() => edit(null)} />
-                      ) : (
-                        <Content kind={kind} item={item} />
+                      <Content kind={kind} item={item} />
+                      {item.endsAt_ms !== undefined && (
+                        <small className="expires">
+                          expires <Countdown to_ms={item.endsAt_ms} />
+                        </small>
                       )}
                     </td>
                   )}
                   <td className="tools">
-                    {mayEdit && edited !== id && (
-                      <button type="button" aria-label={`Edit: ${label}`} onClick={() => edit(id)}>
+                    {mayEdit && (
+                      <button type="button" aria-label={`Edit: ${label}`} onClick={() => offer(edit(keyName, found, item))}>
                         Edit
                       </button>
                     )}
-                    {edited !== id && (
-                      <button
-                        type="button"
-                        aria-label={`Remove: ${label}`}
-                        onClick={() => plan(removal(channel, value, key, item))}
-                      >
-                        Remove
-                      </button>
-                    )}
+                    <button type="button" aria-label={`Remove: ${label}`} onClick={() => offer(removal(keyName, found, item))}>
+                      Remove
+                    </button>
                   </td>
                 </tr>
               );
@@ -210,7 +152,9 @@ function Table({ channel, name, value, more, plan, edited: inform, children }: P
         </p>
       )}
       <div className="actions">
-        <Addition channel={channel} value={value} keyName={key} noun={one} />
+        <button type="button" onClick={() => offer(addition(keyName, found))}>
+          Add {anItem(kind)}
+        </button>
         {children}
       </div>
     </>
@@ -224,7 +168,7 @@ function Content({ kind, item }: { kind: Value["kind"]; item: Item }) {
     <dl className="fields">
       {pairs.map((field, place) => (
         <div key={place}>
-          <dt>{show(field)}</dt>
+          <dt>{nameOf(field)}</dt>
           <dd>
             <Part bytes={item.values[2 * place + 1]} />
           </dd>
@@ -241,88 +185,5 @@ function Part({ bytes: content = new Uint8Array() }: { bytes?: Uint8Array }) {
       {show(truncated(content, CELL_BYTES_MAX))}{" "}
       <small>… {bytes(content.length)} in total</small>
     </>
-  );
-}
-
-function removal(channel: Channel, value: Value, key: Uint8Array, item: Item): Plan {
-  const [one] = TYPES[value.kind].nouns;
-  const isLast = value.length === 1 && value.kind !== "stream";
-  const which = value.kind === "list" ? `at position ${show(item.name)}` : show(item.name);
-  return {
-    title: `Remove the ${one} ${which}?`,
-    meaning: isLast
-      ? `It is the last one, so the key ${show(key)} is deleted too.`
-      : `It is removed from ${show(key)} immediately.`,
-    action: "Remove",
-    isDestructive: true,
-    done: "Removed",
-    run: async () => {
-      const outcome = await change(channel, removalOf(value.kind, key, item));
-      if (outcome.kind === "done") return;
-      const now = outcome.theirs === null ? "it was already removed" : "another client has just changed it";
-      throw new Failure("refused", now);
-    },
-  };
-}
-
-function Addition(props: { channel: Channel; value: Value; keyName: Uint8Array; noun: string }) {
-  const { channel, value, keyName, noun } = props;
-  const [isOpen, setOpen] = useState(false);
-  const [name, setName] = useState("");
-  const [content, setContent] = useState("");
-  const [problem, setProblem] = useState("");
-  const { kind } = value;
-  const labels: string[] = kind === "stream" ? ["Field", "Value"] : (TYPES[kind].columns ?? []);
-  if (!isOpen) {
-    return (
-      <button type="button" onClick={() => setOpen(true)}>
-        Add {noun === "element" || noun === "entry" ? "an" : "a"} {noun}
-      </button>
-    );
-  }
-  const add = async () => {
-    try {
-      const reply = await channel.ask(...(TYPES[kind].add?.(keyName, name, content) ?? []));
-      if (reply.kind === "integer" && reply.value === 0n) {
-        setProblem(`Failed: that ${noun} already exists.`);
-        return;
-      }
-      setName("");
-      setContent("");
-      setProblem("");
-    } catch (error) {
-      setProblem(describeFailure(error));
-    }
-  };
-  return (
-    <form
-      className="addition"
-      onSubmit={(event) => {
-        event.preventDefault();
-        void add();
-      }}
-    >
-      {kind !== "list" && (
-        <label>
-          {labels[0]}
-          <input autoFocus value={name} onChange={(event) => setName(event.target.value)} />
-        </label>
-      )}
-      {labels.length > 1 && (
-        <label>
-          {labels[1]}
-          <input value={content} onChange={(event) => setContent(event.target.value)} />
-        </label>
-      )}
-      <button type="submit" className="main">
-        Add
-      </button>
-      <button type="button" onClick={() => setOpen(false)}>
-        Close
-      </button>
-      <p role="alert" className="refusal">
-        {problem}
-      </p>
-    </form>
   );
 }

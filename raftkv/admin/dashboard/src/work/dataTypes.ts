@@ -1,9 +1,9 @@
-// How the page names, reads and safely changes each data type: one row of `TYPES`.
+// How the page names, reads and changes each data type: one row of `TYPES`.
 
 import type { Channel } from "./channel";
-import type { Change } from "./edit";
-import type { Argument } from "./resp";
-import { binaryOf, itemsOf, rawOf, textOf, utf8 } from "./text";
+import { tryRead } from "./edit";
+import type { Argument, Reply } from "./resp";
+import { binaryOf, itemsOf, numberOf, rawOf, textOf, utf8 } from "./text";
 
 // Longer strings and documents are truncated for display and cannot be edited.
 export const STRING_BYTES_MAX = 65_536;
@@ -19,14 +19,8 @@ export interface Item {
   name: Uint8Array;
   /** Value of a field or an element, score of a member; field, value, ... of an entry. */
   values: Uint8Array[];
-}
-
-export interface Part extends Omit<Change, "writes"> {
-  /** Name shown to the user, such as `the field`. */
-  title: string;
-  isJson: boolean;
-  /** Returns the commands that write a new value. */
-  write(content: Uint8Array): Argument[][];
+  /** When a field expires, by the browser's clock; absent without a TTL. */
+  endsAt_ms?: number;
 }
 
 /** A type has either `text`, or `items` with `columns`, `remove` and `add`. */
@@ -45,14 +39,16 @@ interface DataType {
   /** Whether a past value alternates names and contents. */
   isPaired?: boolean;
   /** What an edit changes; absent if items have no editable content. */
-  edit?: { title: string; write(key: Argument, name: Argument, content: Argument): Argument[] };
-  /** The read that shows an item unchanged: it returns the editable content, or else 1. */
-  check(key: Argument, name: Argument): Argument[];
+  edit?: {
+    title: string;
+    read(key: Argument, name: Argument): Argument[];
+    write(key: Argument, name: Argument, content: Argument): Argument[];
+  };
   remove?(key: Argument, name: Argument): Argument[][];
   /** Adds an item without overwriting an existing one. */
-  add?(key: Argument, name: string, content: string): Argument[];
-  /** Writes a past value, after DEL unless it replaces a text; absent if that is not possible. */
-  restore?(key: Argument, args: Uint8Array[]): Argument[];
+  add?(key: Argument, name: Argument, content: Argument): Argument[];
+  /** Writes a value of KV GET to a missing key. */
+  restore(key: Argument, value: Reply): Argument[][];
 }
 
 export const TYPES: Record<Kind, DataType> = {
@@ -60,21 +56,34 @@ export const TYPES: Record<Kind, DataType> = {
     nouns: ["byte", "bytes"],
     length: ["STRLEN"],
     text: (channel, key) => channel.ask("GETRANGE", key, 0, STRING_BYTES_MAX - 1).then(rawOf),
-    edit: { title: "the value", write: (key, _, content) => ["SET", key, content, "KEEPTTL"] },
-    check: (key) => ["GET", key],
-    restore: (key, args) => ["SET", key, ...args, "KEEPTTL"],
+    edit: {
+      title: "the value",
+      read: (key) => ["GET", key],
+      write: (key, _, content) => ["SET", key, content, "KEEPTTL"],
+    },
+    restore: (key, value) => [["SET", key, rawOf(value), "KEEPTTL"]],
   },
   hash: {
     nouns: ["field", "fields"],
     length: ["HLEN"],
-    items: (channel, key, most) => scan(channel, "HSCAN", key, most, 2),
+    items: async (channel, key, most) => {
+      const items = await scan(channel, "HSCAN", key, most, 2);
+      const ttls = itemsOf(await tryRead(channel, ["HPTTL", key, "FIELDS", items.length, ...items.map((one) => one.name)]));
+      return items.map((item, place) => {
+        const left_ms = numberOf(ttls[place]);
+        return left_ms > 0 ? { ...item, endsAt_ms: Date.now() + left_ms } : item;
+      });
+    },
     columns: ["Field", "Value"],
     isPaired: true,
-    edit: { title: "the field", write: (key, name, content) => ["HSET", key, name, content] },
-    check: (key, name) => ["HGET", key, name],
+    edit: {
+      title: "the field",
+      read: (key, name) => ["HGET", key, name],
+      write: (key, name, content) => ["HSET", key, name, content],
+    },
     remove: (key, name) => [["HDEL", key, name]],
     add: (key, name, content) => ["HSETNX", key, name, content],
-    restore: (key, args) => ["HSET", key, ...args],
+    restore: (key, value) => [["HSET", key, ...itemsOf(value).map(rawOf)]],
   },
   list: {
     nouns: ["element", "elements"],
@@ -84,8 +93,11 @@ export const TYPES: Record<Kind, DataType> = {
       return elements.map((one, place) => ({ name: utf8(String(place)), values: [rawOf(one)] }));
     },
     columns: ["Position", "Value"],
-    edit: { title: "the element", write: (key, name, content) => ["LSET", key, name, content] },
-    check: (key, name) => ["LINDEX", key, name],
+    edit: {
+      title: "the element",
+      read: (key, name) => ["LINDEX", key, name],
+      write: (key, name, content) => ["LSET", key, name, content],
+    },
     remove: (key, name) => {
       // LREM removes by value, so first replace the element with a unique marker.
       const mark = utf8(`to be removed ${crypto.getRandomValues(new Uint32Array(4)).join(" ")}`);
@@ -95,17 +107,16 @@ export const TYPES: Record<Kind, DataType> = {
       ];
     },
     add: (key, _, content) => ["RPUSH", key, content],
-    restore: (key, args) => ["RPUSH", key, ...args],
+    restore: (key, value) => [["RPUSH", key, ...itemsOf(value).map(rawOf)]],
   },
   set: {
     nouns: ["member", "members"],
     length: ["SCARD"],
     items: (channel, key, most) => scan(channel, "SSCAN", key, most, 1),
     columns: ["Member"],
-    check: (key, name) => ["SISMEMBER", key, name],
     remove: (key, name) => [["SREM", key, name]],
     add: (key, name) => ["SADD", key, name],
-    restore: (key, args) => ["SADD", key, ...args],
+    restore: (key, value) => [["SADD", key, ...itemsOf(value).map(rawOf)]],
   },
   zset: {
     label: "sorted set",
@@ -117,16 +128,14 @@ export const TYPES: Record<Kind, DataType> = {
         .map(([member, score]) => ({ name: rawOf(member), values: [rawOf(score)] })),
     columns: ["Member", "Score"],
     isPaired: true,
-    edit: { title: "the score", write: (key, name, score) => ["ZADD", key, "XX", score, name] },
-    check: (key, name) => ["ZSCORE", key, name],
+    edit: {
+      title: "the score",
+      read: (key, name) => ["ZSCORE", key, name],
+      write: (key, name, score) => ["ZADD", key, score, name],
+    },
     remove: (key, name) => [["ZREM", key, name]],
     add: (key, name, score) => ["ZADD", key, "NX", score, name],
-    restore: (key, args) => {
-      const pairs = args.flatMap((word, place) =>
-        place % 2 === 0 ? [args[place + 1] as Uint8Array, word] : [],
-      );
-      return ["ZADD", key, ...pairs];
-    },
+    restore: (key, value) => [["ZADD", key, ...itemsOf(value).flatMap((pair) => itemsOf(pair).map(rawOf).reverse())]],
   },
   stream: {
     nouns: ["entry", "entries"],
@@ -136,9 +145,12 @@ export const TYPES: Record<Kind, DataType> = {
         .map(itemsOf)
         .map(([id, fields]) => ({ name: rawOf(id), values: itemsOf(fields).map(rawOf) })),
     columns: ["Entry", "Fields"],
-    check: (key) => ["EXISTS", key],
     remove: (key, name) => [["XDEL", key, name]],
     add: (key, name, content) => ["XADD", key, "*", name, content],
+    restore: (key, value) =>
+      itemsOf(value)
+        .map(itemsOf)
+        .map(([id, fields]) => ["XADD", key, rawOf(id), ...itemsOf(fields).map(rawOf)]),
   },
   "ReJSON-RL": {
     label: "JSON",
@@ -149,11 +161,18 @@ export const TYPES: Record<Kind, DataType> = {
         ? new Uint8Array()
         : rawOf(await channel.ask("JSON.GET", key)).slice(0, STRING_BYTES_MAX),
     isJson: true,
-    edit: { title: "the document", write: (key, _, content) => ["JSON.SET", key, "$", content] },
-    check: (key) => ["JSON.GET", key],
-    restore: (key, args) => ["JSON.SET", key, "$", ...args],
+    edit: {
+      title: "the document",
+      read: (key) => ["JSON.GET", key],
+      write: (key, _, content) => ["JSON.SET", key, "$", content],
+    },
+    restore: (key, value) => [["JSON.SET", key, "$", rawOf(value)]],
   },
 };
+
+export function labelOf(kind: Kind): string {
+  return TYPES[kind].label ?? kind;
+}
 
 /** Scan a hash or set, dropping the duplicates that a scan can return. */
 async function scan(
@@ -180,19 +199,4 @@ async function scan(
   const items = [...found.entries()].slice(0, most);
   items.sort(([a], [b]) => (a < b ? -1 : 1));
   return items.map(([, item]) => item);
-}
-
-/** Return how an item, or a text as one without a name, is changed; null if it cannot be. */
-export function contentOf(kind: Kind, key: Uint8Array, { name, values }: Item): Part | null {
-  const { edit, check, isJson = false } = TYPES[kind];
-  if (!edit) return null;
-  const write = (content: Uint8Array) => [edit.write(key, name, content)];
-  return { key, title: edit.title, isJson, read: check(key, name), seen: values[0] ?? null, write };
-}
-
-/** Return the change that removes an item, provided it is unchanged. */
-export function removalOf(kind: Kind, key: Uint8Array, { name, values }: Item): Change {
-  const { edit, check, remove } = TYPES[kind];
-  const seen = edit ? (values[0] ?? null) : utf8("1");
-  return { key, read: check(key, name), seen, writes: remove?.(key, name) ?? [] };
 }
