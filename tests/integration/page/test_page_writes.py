@@ -15,7 +15,7 @@ from tests.support.cluster.wire import Wire
 from tests.support.cluster.writers import repeating
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Locator, Page
+    from playwright.sync_api import Locator, Page, WebSocketRoute
 
 pytestmark = pytest.mark.slow
 
@@ -74,6 +74,7 @@ def test_save_stays_save_when_another_client_writes(
     open_key(page, leader, "key")
     button(page, "Edit").click()
     draft(page).fill("mine")
+    assert draft(page).evaluate("field => field.offsetWidth") > 400
     page.keyboard.press("Tab")
     button(page, "Save").hover()
 
@@ -200,7 +201,7 @@ def test_recreating_an_expired_key_asks_for_its_ttl(
     open_key(page, leader, "session")
     button(page, "Edit").click()
     other.call("PEXPIRE", "session", 1)
-    page.get_by_text("There is no such key").wait_for()
+    button(page, "Recreate with mine").wait_for()
     page.get_by_role("radio", name="as before").wait_for()
     page.clock.set_system_time(page.evaluate("Date.now() / 1000") + 2000)
     button(page, "Recreate with mine").click()
@@ -315,6 +316,31 @@ def test_a_double_press_adds_once(
     assert other.call("LRANGE", "jobs", 0, -1) == [b"first", b"second", b"third"]
 
 
+def test_an_addition_without_a_reply_is_not_repeated(
+    page: Page, leader: ClusterNode, other: Wire
+) -> None:
+    def lose_the_reply_to_a_write(socket: WebSocketRoute) -> None:
+        node = socket.connect_to_server()
+
+        def forward(data: str | bytes) -> None:
+            node.send(data)
+            if isinstance(data, bytes) and b"RPUSH" in data:
+                node.on_message(lambda _: socket.close())
+
+        socket.on_message(forward)
+
+    other.call("RPUSH", "jobs", "first")
+    page.route_web_socket("**/api/client", lose_the_reply_to_a_write)
+    open_key(page, leader, "jobs")
+    button(page, "Add an element").click()
+    button(page, "Add").click()
+    page.get_by_text("The outcome is unknown").wait_for()
+    button(page, "Add").click()
+    page.get_by_text("the earlier attempt may have been executed").wait_for()
+    page.get_by_text("2 elements", exact=True).wait_for()
+    assert other.call("LLEN", "jobs") == 2
+
+
 def test_a_key_that_never_rests_can_be_extended_and_deleted(
     page: Page, leader: ClusterNode, other: Wire
 ) -> None:
@@ -415,7 +441,7 @@ def test_results_appear_on_the_screen(page: Page, leader: ClusterNode, other: Wi
 def test_a_restricted_user_writes_to_the_database_that_the_dialog_names(
     page: Page, leader: ClusterNode, other: Wire
 ) -> None:
-    rights = ("+@read", "+@connection", "+@raft", "+info", "+kv|txn", "+hset", "-kv|history")
+    rights = ("+@read", "+@connection", "+@raft", "+info", "+kv|txn", "+hset")
     assert other.call("ACL", "SETUSER", "clerk", "on", ">pw", "db=0,3", "~*", *rights) == b"OK"
     other.pipeline(
         [("HSET", "user", "name", "zero"), ("SELECT", 3), ("HSET", "user", "name", "ada")]

@@ -46,7 +46,8 @@ export function Confirm({ plan, close, shown, fields = [], below }: Props) {
     dialog.current?.querySelector<HTMLElement>("textarea, input:not([type=radio]), button.cancel")?.focus();
   }, []);
   useEffect(() => {
-    if (problem) refusal.current?.scrollIntoView({ block: "nearest" });
+    if (!problem) return;
+    for (const part of [refusal.current?.nextElementSibling, refusal.current]) part?.scrollIntoView({ block: "nearest" });
   }, [problem]);
 
   const finish = (done: string) => {

@@ -141,7 +141,7 @@ function Field(props: { label: string; text: string; isLong?: boolean; change(te
   const { label, text, isLong = false, change } = props;
   const id = useId();
   return (
-    <div className="entry">
+    <div className="draft">
       <label htmlFor={id}>{label}</label>
       <textarea
         id={id}

@@ -3,7 +3,7 @@
 import { useEffect, useState } from "react";
 
 import { bytes, count } from "../format";
-import type { Channel, WatchListener } from "./channel";
+import { type Channel, Failure, type WatchListener } from "./channel";
 import { Done, ignoreRepeat } from "./Confirm";
 import { TYPES, labelOf } from "./dataTypes";
 import { Editor } from "./Editor";
@@ -35,7 +35,8 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
     found: await readKey(node, key, most),
   }));
   useEffect(again, [again, most]);
-  const isWatched = useWatch(channel, name, again);
+  const watch = useWatch(channel, name, again);
+  const isWatched = watch === "active";
   useEffect(() => {
     if (isWatched || problem) return undefined;
     const timer = window.setInterval(again, UNWATCHED_MS);
@@ -78,7 +79,7 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
           <button type="button" onClick={() => offer(expiry(key, found))}>
             Set TTL
           </button>
-          <button type="button" onClick={() => offer(deletion(key, found))}>
+          <button type="button" onClick={() => offer(deletion(key, found, watch !== "denied"))}>
             Delete
           </button>
         </ValueView>
@@ -115,9 +116,9 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
   );
 }
 
-/** Watch a key for changes; return whether the watch is active. */
-function useWatch(channel: Channel, name: Binary, changed: () => void): boolean {
-  const [isWatched, setWatched] = useState(false);
+/** Watch a key for changes; return the state of the watch. */
+function useWatch(channel: Channel, name: Binary, changed: () => void) {
+  const [state, setState] = useState<"none" | "active" | "denied">("none");
   const [round, setRound] = useState(0);
   const { generation } = channel;
   useEffect(() => {
@@ -134,16 +135,16 @@ function useWatch(channel: Channel, name: Binary, changed: () => void): boolean 
         if (isOver) stop();
         // Reload, in case the key changed before the watch began.
         else changed();
-        setWatched(!isOver);
+        setState(isOver ? "none" : "active");
       },
-      () => setWatched(false),
+      (error: unknown) => setState(error instanceof Failure && error.reply.startsWith("NOPERM") ? "denied" : "none"),
     );
     return () => {
       isOver = true;
       end?.();
     };
   }, [channel, generation, name, changed, round]);
-  return isWatched;
+  return state;
 }
 
 /** Whether the revision changed a moment ago; false for the first one seen. */

@@ -163,12 +163,13 @@ export function addition(key: Uint8Array, found: Found): Write {
   };
 }
 
-export function deletion(key: Uint8Array, found: Found): Write {
+/** `mayWatch`: only a watch finds a deleted key in the history. */
+export function deletion(key: Uint8Array, found: Found, mayWatch = true): Write {
   const { kind, length } = found.value;
   const go = { commands: () => [["DEL", key]] };
   return {
     title: `Delete ${nameOf(key)}`,
-    meaning: `The key and its ${plural(length, ...TYPES[kind].nouns)} will be deleted. ${wayBack(found)}`,
+    meaning: `The key and its ${plural(length, ...TYPES[kind].nouns)} will be deleted. ${wayBack(found, mayWatch)}`,
     step: whole(found, { action: "Delete", decide: (now) => (now.kind === "none" ? { reason: GONE } : go) }),
     isDestructive: true,
     done: "Deleted",
@@ -176,12 +177,12 @@ export function deletion(key: Uint8Array, found: Found): Write {
 }
 
 /** Say whether a key could be restored after its deletion. */
-function wayBack({ value: { kind, length, items }, size, historyBytes }: Found): string {
+function wayBack({ value: { kind, length, items }, size, historyBytes }: Found, mayWatch: boolean): string {
   const most = TRANSACTION_MAX;
   const width = Math.max(0, ...items.slice(0, 1000).map((one) => one.values.length));
   const words = TYPES[kind].text ? 1 : length * (kind === "stream" ? 4 + width : TYPES[kind].isPaired ? 2 : 1);
   const cannot = "You cannot restore it afterwards, because";
-  if (historyBytes === null) return `${cannot} your user may not read the history.`;
+  if (historyBytes === null || !mayWatch) return `${cannot} your user may not read the history.`;
   if (size > historyBytes) return `${cannot} it does not fit into the history.`;
   if (size > most.bytes || words > most.words - 10 || (kind === "stream" && length > most.commands - 10)) {
     return `${cannot} it is too large for one request.`;
