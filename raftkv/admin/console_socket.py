@@ -7,7 +7,7 @@ therefore those of the client port, and nothing here interprets a command.
     /api/client   binary frames with the bytes of both directions
 
 Invariants:
-* Pages of other sites get no channel, nor do users who would need a certificate on the client port.
+* Pages of other sites get no channel, nor do users without a certificate that the client port requires.
 * While the cluster has no password, only the local machine gets a channel, because the admin port
   may be exposed more widely than the client port.
 * A page of this cluster is told why its user was rejected.
@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final, Protocol
 
 from aiohttp import WSCloseCode, web
@@ -37,7 +38,7 @@ CHANNELS_MAX: Final = 32
 _HANDSHAKE_S: Final = 1.0
 
 OPEN_CLUSTER: Final = "The cluster has no password, so commands are accepted only from localhost."
-NO_CERTIFICATE: Final = "This cluster requires a client certificate, which a page cannot send."
+NO_CERTIFICATE: Final = "This cluster requires a client certificate. Install one, and use HTTPS."
 NO_PLACE: Final = f"The limit of {CHANNELS_MAX} pages is reached. Close some, or use another node."
 MADE_ROOM: Final = "This page had not logged in, and was disconnected to make room for another."
 STOPPING: Final = "This node is shutting down."
@@ -125,8 +126,10 @@ class Channels:
         await socket.prepare(request)
         host = request.headers.get("Host", "")
         is_local = is_here(request.remote or "", host) and not is_by_proxy(request.headers)
+        is_certified = bool(request.get_extra_info("peercert"))
+        check = partial(self._check_user, is_local=is_local, is_certified=is_certified)
         try:
-            self._check_user(is_local=is_local)
+            check()
             await self._make_room()
         except SocketClosing as closing:
             self._observer.event(
@@ -139,11 +142,11 @@ class Channels:
             return socket
         below = request.transport
         if below is not None:
-            await self._carry(socket, below, is_local=is_local)
+            await self._carry(socket, below, check)
         return socket
 
     async def _carry(
-        self, socket: web.WebSocketResponse, below: asyncio.Transport, *, is_local: bool
+        self, socket: web.WebSocketResponse, below: asyncio.Transport, check: Callable[[], None]
     ) -> None:
         client = self._entrance.connect()
         transport = SocketTransport(
@@ -151,7 +154,7 @@ class Channels:
             below,
             client,
             # Checked again for each frame, because the users may have changed.
-            check=lambda: self._check_user(is_local=is_local),
+            check=check,
             closing=lambda: self._closing_reason(client),
         )
         self._open[transport] = client
@@ -178,17 +181,18 @@ class Channels:
         ):
             raise web.HTTPForbidden(reason="Only pages of this cluster may send commands")
 
-    def _check_user(self, *, is_local: bool) -> None:
+    def _check_user(self, *, is_local: bool, is_certified: bool) -> None:
         """Check that the browser's user may open a client connection.
 
         Args:
             is_local: The browser runs on the node's own machine.
+            is_certified: It has presented a certificate from a trusted CA.
 
         Raises:
             SocketClosing: Access is denied; the exception carries the reason.
         """
         entrance = self._entrance
-        if entrance.needs_certificate(is_local=is_local):
+        if not is_certified and entrance.needs_certificate(is_local=is_local):
             raise SocketClosing(WSCloseCode.POLICY_VIOLATION, NO_CERTIFICATE)
         if entrance.is_open and not is_local:
             raise SocketClosing(WSCloseCode.POLICY_VIOLATION, OPEN_CLUSTER)

@@ -24,7 +24,7 @@ from raftkv.server.command_table import CommandTable
 from raftkv.server.commands.registry import standard_commands
 from raftkv.server.diagnostics.long_commands import STOP_WAIT_MS
 from raftkv.server.net.connection import ClientConnection, ClientService
-from raftkv.server.net.tls_connection import TlsConnection
+from raftkv.server.net.tls_connection import CertifiedConnection, TlsConnection
 from raftkv.server.net.trunks import Trunks
 from raftkv.server.ports import PeerLinks, Replica, WriteTimes
 from raftkv.server.service import Service
@@ -230,8 +230,8 @@ class ClientListener:
         self._abandoned.extend(clients)
         return [*self._network.descriptors(), *descriptors]
 
-    def _tls_clients(self) -> list[TlsConnection]:
-        return [one for one in self.service.clients.all() if isinstance(one, TlsConnection)]
+    def _tls_clients(self) -> list[CertifiedConnection]:
+        return [one for one in self.service.clients.all() if isinstance(one, CertifiedConnection)]
 
     async def drain(self, timeout_s: float) -> None:
         """Stop accepting, finish requests in progress, and abort what is left after `timeout_s`."""

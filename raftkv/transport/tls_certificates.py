@@ -108,6 +108,10 @@ def read_certificates(config: Config, *, checks_dates: bool = True) -> Certifica
         host, _ = split_address(client_address(config))
         _check_host(admin, files, host, flags)
         clients = _clients_context(files)
+        if files.client_certificates == "required":
+            # The live page needs a certificate to send commands. Probes and Prometheus need none.
+            admin.verify_mode = ssl.CERT_OPTIONAL
+            _trust(admin, files.ca_file)
     clusters = frozenset(
         cluster for cluster, node in _node_names(certificate) if node == config.node.id
     )

@@ -11,16 +11,10 @@ from raftkv.server.net.connection import ClientConnection
 from raftkv.transport.tls_certificates import common_name
 
 
-class TlsConnection(ClientConnection):
-    """The asyncio protocol of an accepted socket whose TLS handshake is complete."""
+class CertifiedConnection(ClientConnection):
+    """A connection whose client may have a certificate; see `transport.tls_recheck`."""
 
-    __slots__ = ("certificate_name",)
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Record the certificate's common name, then register the client as usual."""
-        self.settings.is_tls = True
-        self.certificate_name = common_name(transport.get_extra_info("peercert"))
-        super().connection_made(transport)
+    __slots__ = ()
 
     @property
     def issuer(self) -> object:
@@ -32,6 +26,18 @@ class TlsConnection(ClientConnection):
     def finish(self) -> None:
         """Accept no more requests, and close after the last reply."""
         self.pipeline.finish_soon()
+
+
+class TlsConnection(CertifiedConnection):
+    """The asyncio protocol of an accepted socket whose TLS handshake is complete."""
+
+    __slots__ = ("certificate_name",)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Record the certificate's common name, then register the client as usual."""
+        self.settings.is_tls = True
+        self.certificate_name = common_name(transport.get_extra_info("peercert"))
+        super().connection_made(transport)
 
     def eof_received(self) -> bool:
         """Handle EOF as usual, but return False: TLS connections cannot stay half-closed."""

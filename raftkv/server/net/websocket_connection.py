@@ -11,7 +11,8 @@ from typing import Final
 
 from raftkv.config.schema import Config, is_loopback
 from raftkv.server.auth.accounts import UNAUTHENTICATED
-from raftkv.server.net.connection import ClientConnection, ClientService
+from raftkv.server.net.connection import ClientService
+from raftkv.server.net.tls_connection import CertifiedConnection
 
 TOO_SLOW: Final = "This page read its replies too slowly and exceeded the output buffer limit."
 EVICTED: Final = "Client buffers exceeded {}, and this page used the most memory."
@@ -20,7 +21,7 @@ INTERNAL_ERROR: Final = (
 )
 
 
-class WebSocketConnection(ClientConnection):
+class WebSocketConnection(CertifiedConnection):
     """The asyncio protocol of one browser's WebSocket connection.
 
     Attributes:

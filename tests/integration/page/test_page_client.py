@@ -12,7 +12,13 @@ import pytest
 
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
-from tests.support.cluster.tls import certificate_settings, client_context, make_certificates
+from tests.support.cluster.tls import (
+    CLIENT,
+    certificate_settings,
+    client_context,
+    encrypt,
+    make_certificates,
+)
 from tests.support.cluster.wire import encode
 
 if TYPE_CHECKING:
@@ -131,6 +137,30 @@ def test_a_page_acts_over_tls(tmp_path: Path) -> None:
         cluster.start()
         cluster.wait_for_leader()
         asyncio.run(scenario(cluster))
+
+
+def test_a_page_loses_its_commands_with_the_ca_of_its_certificate(tmp_path: Path) -> None:
+    ours, theirs = (make_certificates(tmp_path / name) for name in ("ours", "theirs"))
+    authorities = ours / "ca.pem"
+    own = authorities.read_text()
+    authorities.write_text(own + (theirs / "ca.pem").read_text())
+    withdrawn = client_context(theirs, name=CLIENT)
+    withdrawn.load_verify_locations(authorities)
+
+    async def scenario(node: ClusterNode) -> None:
+        url = f"wss://{node.admin}/api/client"
+        async with aiohttp.ClientSession() as session:
+            page = Page(await session.ws_connect(url, ssl=withdrawn))
+            assert await page.ask("PING") == b"PONG"
+            authorities.write_text(own)
+            assert (await page.socket.receive(timeout=60)).type is aiohttp.WSMsgType.CLOSE
+            with pytest.raises(aiohttp.ClientError):
+                await session.ws_connect(url, ssl=withdrawn)
+
+    with RealCluster(tmp_path, size=1) as cluster:
+        encrypt(cluster, ours, "tls.client_certificates=required", "tls.admin=required")
+        cluster.start()
+        asyncio.run(scenario(cluster["n1"]))
 
 
 def test_in_a_browser_only_pages_of_the_cluster_act(tmp_path: Path, page: BrowserPage) -> None:
