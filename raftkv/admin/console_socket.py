@@ -7,7 +7,7 @@ therefore those of the client port, and nothing here interprets a command.
     /api/client   binary frames with the bytes of both directions
 
 Invariants:
-* Pages of other sites get no channel, nor do users without a certificate that the client port requires.
+* Pages of other sites get no channel, nor do users who lack a required client certificate.
 * While the cluster has no password, only the local machine gets a channel, because the admin port
   may be exposed more widely than the client port.
 * A page of this cluster is told why its user was rejected.

@@ -23,8 +23,9 @@ running = shared_cluster(*PATIENT, upgraded=True)
 # Notes each different text of the key's card, also one that lasts for a single render.
 RECORD_CARDS = """() => {
     window.cards = new Set();
+    const find = selector => document.querySelector(selector);
     new MutationObserver(() => window.cards.add(
-        `${document.querySelector(".keys select")?.value} ${document.querySelector(".value")?.textContent}`
+        `${find(".keys select")?.value} ${find(".value")?.textContent}`
     )).observe(document.body, {subtree: true, childList: true, characterData: true});
 }"""
 
@@ -190,7 +191,7 @@ def test_a_transaction_that_died_with_its_node_takes_no_more_commands(
     assert [call_in(leader, one, "DBSIZE") for one in (0, 3, 5)] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("start", ["MULTI", "WATCH k"])
+@pytest.mark.parametrize("start", ["MULTI", pytest.param("WATCH k", marks=pytest.mark.long)])
 @pytest.mark.parametrize("loss", ["connection", "view", "database"])
 def test_a_lost_transaction_must_be_discarded(
     page: Page, leader: ClusterNode, start: str, loss: str
@@ -215,6 +216,7 @@ def test_the_console_and_the_keys_are_in_one_database(page: Page, leader: Cluste
     value(page, "of 0").wait_for()
     page.get_by_label("Command").focus()
     page.keyboard.type("SELECT 5\nBLPOP jobs 0\nDEL k\n")
+    leader.cluster.wait_until(lambda: leader.info("clients")["blocked_clients"] == "1", "BLPOP")
     page.get_by_role("button", name="Stop").first.press("Enter")
     page.get_by_text("The outcome is unknown").first.wait_for()
     enter(page, "GET k", "of 5")
@@ -272,7 +274,8 @@ def test_the_address_holds_the_database(page: Page, leader: ClusterNode) -> None
     value(page, "of 0").wait_for()
     page.evaluate("history.go(2)")
     value(page, "of 3").wait_for()
-    assert not {"0 of 3", "3 of 0"} & set(page.evaluate("[...window.cards]"))
+    seen = {text for text in page.evaluate("[...window.cards]") if " of " in text}
+    assert seen == {"0 of 0", "3 of 3"}
     page.reload()
     value(page, "of 3").wait_for()
 

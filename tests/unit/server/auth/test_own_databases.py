@@ -53,6 +53,16 @@ def test_info_shows_its_own_databases_and_an_unbound_user_all(cluster, line):
     assert neighbours_in(LineClient(cluster).ask(line)) == HIDDEN
 
 
+@pytest.mark.parametrize(
+    ("rules", "databases"),
+    [("db=5,3 -@all +select", [3, 5]), ("alldbs", [*range(16)]), ("alldbs -select", [0]),
+     ("resetdbs", []), ("(db=7 ~* +@all)", [3, 7])],
+)  # fmt: skip
+def test_a_user_can_ask_for_its_databases(cluster, rules, databases):
+    LineClient(cluster, f"ACL SETUSER shop {rules}")
+    assert LineClient(cluster, "AUTH shop pw").ask("HELLO DATABASES") == databases
+
+
 def test_a_script_sees_no_more_than_its_user(cluster):
     script = "EVAL 'return redis.call(unpack(ARGV))' 0 INFO everything"
     own = shop(cluster).ask(script)

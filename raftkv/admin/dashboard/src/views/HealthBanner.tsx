@@ -1,11 +1,13 @@
 // The health banner: overall status, alarms and what to do about them.
 
 import type { Health, Level } from "../health";
+import { linkTo, useRoute } from "../route";
 
 const WORDS: Record<Level, string> = { good: "Good", warning: "Warning", bad: "Problem" };
 
 /** `isBrief` selects the compact form, shown above the other views. */
 export function HealthBanner({ health, isBrief = false }: { health: Health; isBrief?: boolean }) {
+  const { database } = useRoute();
   return (
     <section
       className={isBrief ? "verdict brief" : "verdict"}
@@ -24,7 +26,7 @@ export function HealthBanner({ health, isBrief = false }: { health: Health; isBr
           {isBrief && health.notes.length > 0 && (
             <>
               {" "}
-              <a href="#cluster">What to do</a>
+              <a href={linkTo({ view: "cluster", database })}>What to do</a>
             </>
           )}
         </p>
