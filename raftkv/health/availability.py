@@ -139,7 +139,9 @@ def tolerated_failures(facts: Facts) -> int | None:
     sure = [
         node
         for node in _following(facts, leader)
-        if not (node.absence or _is_hindered(node) or node.is_stopping or "lag" in node.warnings)
+        if not (node.absence or _is_hindered(node) or node.is_stopping)
+        # A disk that is nearly full has room for the rest of one segment only.
+        if not node.warnings.keys() & {"lag", "disk"}
     ]
     # After n failures, one of the n + 1 best linked candidates is left, with at most n fewer votes.
     sizes = map(len, _circles(sure))

@@ -11,6 +11,7 @@ import itertools
 import json
 import re
 import time
+import urllib.request
 
 import pytest
 
@@ -108,7 +109,10 @@ class Bench:
 
     def shown(self, name):
         """Return the level, the problem and the tolerated failures on a node's page."""
-        self.page.goto(f"http://{self.listen[name].admin}/")
+        url = f"http://{self.listen[name].admin}/"
+        # Raises OSError while the node starts.
+        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url).close()
+        self.page.goto(url)
         self.page.get_by_role("heading", level=1).filter(has_not_text="Waiting for").wait_for()
         level, title, detail = self.page.evaluate(BANNER)
         count = re.search(r"can tolerate (\d+)", detail)
@@ -150,7 +154,7 @@ class Bench:
                 result = check()
                 assert result
                 return result
-            except AssertionError:
+            except AssertionError, OSError:
                 if time.monotonic() > end_s:
                     raise
 
@@ -164,7 +168,7 @@ class Bench:
             assert rounds[0] == before
             if not re.fullmatch("(slow .(, )?)+", case):
                 assert "healthy" not in [level for level, *_ in before.values()]
-            if "disk" in case and "clock" in case:
+            if "disk" in case and len(self.listen) == 3:
                 assert 1 not in [spare for *_, spare in before.values()]
             return before
 
@@ -218,7 +222,7 @@ def test_a_follower_that_is_cut_from_the_leader_says_so(bench, page):
 def test_the_lab_explains_a_full_disk_beside_a_dead_node_as_the_pages_do(bench, page):
     names = bench.inject("disk A, kill B")
     problem = f"the disk is full on {names['A']}"
-    assert set(bench.check("disk A, kill B").values()) == {("unhealthy", problem, None)}
+    bench.until(lambda: set(map(bench.compare, bench.running)) == {("unhealthy", problem, None)})
     page.goto(bench.url)
     headline(page, f"No writes: {problem}")
     page.get_by_role("log").get_by_text(f"Writes stop: {problem}").wait_for()

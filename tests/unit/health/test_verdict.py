@@ -40,6 +40,7 @@ def test_a_whole_cluster_is_healthy():
         {"leader": ""},
         {"busy": {"duration_ms": 3000, "is_applying": True, "stop_id": ""}},
         {"sync_ms": 6000, "warnings": {"slow_disk": "syncs hang"}},
+        {"warnings": {"disk": "disk nearly full"}},
         {"warnings": {"lag": "behind"}},
         {"warnings": {"damage": "repairing: wal"}},
     ],
