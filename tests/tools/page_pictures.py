@@ -146,7 +146,7 @@ def take_data(browser: Browser) -> None:
         for requests in SHOP.values():
             for request in requests:
                 leader.call(*request)
-        page = browser.new_page(viewport=SIZE, color_scheme="light")
+        page = browser.new_page(viewport={**SIZE, "height": 800}, color_scheme="light")
         page.goto(f"http://{leader.admin}/#data/settings:greeting")
         page.get_by_text("History", exact=True).click()
         page.get_by_text("Welcome to the shop!").wait_for()

@@ -224,10 +224,13 @@ def test_the_history_reaches_across_deletions(page: Page, leader: ClusterNode, o
     confirm(page, "Restore")
     assert other.call("GET", "key") == b"oldest"
 
+    # Only the flush of many keys clears the history.
+    other.call("MSET", *range(4000))
     other.pipeline([("SELECT", 1), ("SET", "key", "kept"), ("SELECT", 0), ("FLUSHDB",)])
     other.call("SET", "key", "flushed")
     page.get_by_label("Value", exact=True).get_by_text("flushed").wait_for()
-    page.get_by_role("listitem").filter(has_text="newest").wait_for(state="detached")
+    page.get_by_role("listitem").filter(has_text="middle").wait_for(state="detached")
+    page.locator("details").get_by_text(re.compile("no earlier|does not reach back")).wait_for()
 
 
 def test_the_history_says_when_it_lacks_a_leader(
