@@ -19,7 +19,7 @@ def test_the_page_of_a_witness_shows_the_roles_and_the_clusters_keys(tmp_path, p
         set_all(cluster, {"greeting": b"hello", "other": b"value"})
         page.goto(f"http://{cluster['n4'].admin}/")
         headline(page, "All is well")
-        for text in ("All 3 voters are up", "holds no data", "does not vote", "in 2 keys"):
+        for text in ("can tolerate 1 more failure", "holds no data", "does not vote", "in 2 keys"):
             page.get_by_text(text).first.wait_for()
 
         page.get_by_role("navigation").get_by_role("link", name="Data", exact=True).click()

@@ -43,9 +43,10 @@ def all_cases():
     cases = {}
     for faults in [*zip(SINGLES), *itertools.combinations(SINGLES, 2)]:
         mirror = [one.translate(str.maketrans("AB", "BA")).replace("BA", "AB") for one in faults]
-        # A node that was killed cannot be frozen.
-        is_possible = not any({f"kill {who}", f"freeze {who}"} == set(faults) for who in "LAB")
-        if is_possible and frozenset(mirror) not in cases:
+        kind, who = faults[0].split()
+        # A further fault of a stopped node changes nothing.
+        is_idle = kind in ("kill", "freeze") and any(who in one for one in faults[1:])
+        if not is_idle and frozenset(mirror) not in cases:
             cases[frozenset(faults)] = ", ".join(faults)
     return list(cases.values())
 
@@ -75,7 +76,9 @@ class Bench:
 
     def inject(self, case):
         names = self.mend()
-        for kind, who in map(str.split, case.split(", ")):
+        # Disks come first, because a log fills only while the cluster takes writes.
+        faults = sorted(map(str.split, case.split(", ")), key=lambda fault: fault[0] != "disk")
+        for kind, who in faults:
             first, *other = (names[letter] for letter in who)
             if other:
                 self.wish(wish="cable", between=[first, *other], broken=True)
@@ -88,6 +91,12 @@ class Bench:
         self.wish(wish="fault", kind=kind, node=name, broken=broken)
         if kind in ("kill", "freeze"):
             (self.stopped.add if broken else self.stopped.discard)(name)
+        if kind == "disk":
+            self.until(lambda: self.is_full(name) or not self.can_write(name, 60_000))
+
+    def is_full(self, name):
+        with Client([self.listen[name].client]) as client:
+            return client.node_status(self.listen[name].client).fields.get("disk_full")
 
     @property
     def running(self):
@@ -124,10 +133,10 @@ class Bench:
             arguments = ["health", "--json", "--nodes", address, "--deadline", "3"]
             return json.loads(run_command(arguments).stdout)
 
-    def can_write(self, name):
+    def can_write(self, name, size=4000):
         with self.side_of(name) as address, Client([address], deadline_s=2.5) as client:
             try:
-                client.set("verdict", "x" * 4000)
+                client.set("verdict", "x" * size)
             except RaftKvError:
                 return False
         return True
