@@ -632,7 +632,7 @@ def test_a_bound_user_sees_only_its_own_databases_and_time(tmp_path: Path, page:
         log_in(page, "shop", "pw")
         rows = page.get_by_role("table", name="Databases").get_by_role("row")
         rows.filter(has_text=re.compile(r"Database 3.*9\d% full.*5\.\d kB.*5\.5 kB")).wait_for()
-        page.get_by_text("Database 3 is close to its limit").wait_for()
+        page.get_by_text(re.compile("database 3 has .* of its limit")).wait_for()
         page.get_by_text("prefix own:").wait_for()
         assert not re.search("(?i)database 5|theirs", page.locator("body").inner_text())
         check_every_view(page, ["Cluster"])
