@@ -14,6 +14,7 @@ from raftkv.resp.busy_probe import Busy
 
 type Entries = Mapping[str, Mapping[str, Any]]
 
+_AWAITED = Absence("has not reported yet", may_vote=True)
 _DIFFERS = (
     "its data differs from that of the other nodes, so its memory or disk is probably faulty. It "
     "stops once a majority confirms that; then replace its data directory"
@@ -49,6 +50,8 @@ def facts_of(entries: Entries, via: str = "", differed_ms: Mapping[str, int] = {
         else:
             absence = _absence(name, entries[name]["reach"], via, current)
             nodes.append(NodeFacts(id=name, absence=absence))
+    # This node may not have learned yet that they were added.
+    nodes += [NodeFacts(id=name, absence=_AWAITED) for name in roles if name not in reports]
     return Facts(nodes=nodes, roles=roles, via=via)
 
 
@@ -83,7 +86,7 @@ def _unlinked(report: NodeReport) -> frozenset[str]:
 
 def _absence(name: str, reach: str, via: str, current: Mapping[str, NodeReport]) -> Absence:
     if reach == "asked":
-        return Absence("has not reported yet", may_vote=True)
+        return _AWAITED
     if reach == "silent":
         remedy = "Its process is frozen or overloaded, or the network drops its packets."
         return Absence("connected, but does not respond", remedy)

@@ -97,6 +97,12 @@ def test_only_voters_count_and_only_those_with_data_can_lead():
     assert judged(4, roles={"n4": "observer"}, n4={"reach": "down"}).tolerated_failures == 1
 
 
+def test_members_that_only_a_newer_report_names_count_as_voters():
+    entries = view(5, n1={"members": view(3)["n1"]["members"], "commit_index": 50})
+    del entries["n4"], entries["n5"]
+    assert judge(facts_of(entries, "n1")).tolerated_failures == 0
+
+
 def test_no_set_of_tolerated_failures_leaves_the_rest_without_a_majority():
     source, names = random.Random(1), [f"n{number}" for number in range(1, 8)]
     seen = set()
