@@ -180,7 +180,7 @@ class LabPageState:
             "scenarios": [[one.name, one.title] for one in control.scenarios],
             "scenario": control.scenario.name if control.scenario is not None else "",
             "following": following.name if following is not None else "",
-            "verdict": [
+            "checks": [
                 {"promise": check.promise, "problems": list(check.problems)}
                 for check in control.checks
             ],

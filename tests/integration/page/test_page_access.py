@@ -137,12 +137,12 @@ def test_beside_a_node_of_the_previous_release(tmp_path: Path, page: Page) -> No
         for node in old:
             node.environment = released
         prepare(cluster)
-        visit(page, f"http://{new.admin}", "")
+        visit(page, f"http://{new.admin}", "The cluster is available, with warnings")
         edit_and_read(page, "at the new node")
 
         new.kill()
         page.get_by_text(f"{new.id} stopped responding").wait_for()
-        page.get_by_role("heading", level=1).wait_for()
+        headline(page, "is too old to judge the cluster")
         page.get_by_label("Command").fill("SET key moved")
         page.get_by_label("Command").press("Enter")
         page.get_by_label("Value", exact=True).get_by_text("moved").wait_for()

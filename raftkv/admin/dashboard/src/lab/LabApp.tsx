@@ -96,7 +96,7 @@ function LabView({ live, act, jump }: Pick<Props, "live" | "act" | "jump">) {
       <div className="side">
         {act !== null && <Scenarios lab={lab} act={act} />}
         <Narration lab={lab} began_ms={began_ms} jump={jump} />
-        {(act !== null || lab.verdict.length > 0) && <Checks lab={lab} began_ms={began_ms} act={act} />}
+        {(act !== null || lab.checks.length > 0) && <Checks lab={lab} began_ms={began_ms} act={act} />}
         {live.isConnected && jump === undefined && (
           <p className="save">
             <a href="/api/lab/run" download="raftkv-lab.html">

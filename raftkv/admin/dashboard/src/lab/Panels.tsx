@@ -131,22 +131,22 @@ export function Scenarios({ lab, act }: { lab: Lab; act: Act }) {
 }
 
 export function Checks({ lab, began_ms, act }: { lab: Lab; began_ms: number; act: Act }) {
-  const { verdict } = lab;
+  const { checks } = lab;
   const lastCheck = lab.story.findLast((one) => one.kind === "kept" || one.kind === "broken");
-  const hasPassed = verdict.every((one) => one.problems.length === 0);
+  const hasPassed = checks.every((one) => one.problems.length === 0);
   return (
     <section className="card" aria-labelledby="promises">
       <h2 id="promises">
-        {verdict.length === 0
+        {checks.length === 0
           ? "Consistency checks"
           : hasPassed
             ? "All checks passed"
             : "A check failed"}{" "}
-        {lastCheck && verdict.length > 0 && <small>at {elapsed(lastCheck.at_ms - began_ms)}</small>}
+        {lastCheck && checks.length > 0 && <small>at {elapsed(lastCheck.at_ms - began_ms)}</small>}
       </h2>
-      {verdict.length > 0 && (
+      {checks.length > 0 && (
         <ul className="promises">
-          {verdict.map((one) => (
+          {checks.map((one) => (
             <CheckLine key={one.promise} check={one} />
           ))}
         </ul>
@@ -158,7 +158,7 @@ export function Checks({ lab, began_ms, act }: { lab: Lab; began_ms: number; act
             aria-disabled={lab.mode !== "free"}
             onClick={() => act({ wish: "judge" })}
           >
-            {verdict.length === 0 ? "Run checks" : "Run checks again"}
+            {checks.length === 0 ? "Run checks" : "Run checks again"}
           </button>{" "}
           Reverts all faults, then compares every node's data with the clients' replies.
         </p>

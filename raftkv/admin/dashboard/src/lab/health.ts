@@ -8,7 +8,7 @@ import type { Lab, LabLive } from "./state";
 const SLICES_PER_SECOND = 4;
 
 export function labHealthOf({ cluster, lab, isConnected }: LabLive): Health {
-  if (lab.verdict.some((one) => one.problems.length > 0)) {
+  if (lab.checks.some((one) => one.problems.length > 0)) {
     return plainHealth("bad", "A check failed", "This must never happen. The data and logs are kept.");
   }
   if (lab.mode === "ended") return plainHealth("good", "The lab has ended, and all checks passed");

@@ -13,8 +13,8 @@ describe("one glance at the lab", () => {
   });
 
   it("tells of a broken promise before anything else", () => {
-    const verdict = [{ promise: "nothing is lost", problems: ["something is"] }];
-    expect(labHealthOf(live({ verdict })).headline).toBe("A check failed");
+    const checks = [{ promise: "nothing is lost", problems: ["something is"] }];
+    expect(labHealthOf(live({ checks })).headline).toBe("A check failed");
   });
 });
 

@@ -47,7 +47,7 @@ export interface Lab {
   /** The latest scenario and the next one; may be empty. */
   scenario: string;
   following: string;
-  verdict: CheckResult[];
+  checks: CheckResult[];
   /** The oldest first. */
   story: Sentence[];
 }
@@ -84,7 +84,7 @@ const NOTHING: Lab = {
   scenarios: [],
   scenario: "",
   following: "",
-  verdict: [],
+  checks: [],
   story: [],
 };
 
