@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from raftkv.kv.catalog.cluster_version import LAST_RELEASED, NEWEST
 from tests.support.cluster.browser import WAIT_MS, headline, log_in
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.tls import CLIENT, encrypt, make_certificates
@@ -25,9 +26,10 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 
-def prepare(cluster: RealCluster) -> None:
+def prepare(cluster: RealCluster, level: int = NEWEST) -> None:
     """Start a cluster that requires a login, with a user that is bound to database 3."""
-    cluster.start_upgraded()
+    cluster.start()
+    cluster.wait_until(lambda: cluster.wait_for_leader().status()["level"] == level, "the formats")
     with Wire(cluster.wait_for_leader().client) as wire:
         replies = wire.pipeline(
             [
@@ -136,7 +138,7 @@ def test_beside_a_node_of_the_previous_release(tmp_path: Path, page: Page) -> No
         new, *old = cluster.nodes
         for node in old:
             node.environment = released
-        prepare(cluster)
+        prepare(cluster, LAST_RELEASED)
         visit(page, f"http://{new.admin}", "The cluster is available, with warnings")
         edit_and_read(page, "at the new node")
 
