@@ -96,6 +96,8 @@ def why_no_writes(facts: Facts) -> str:
         return why_full(leader)
     if leader.disk_full:
         return f"the disk of the leader {leader.id} is full"
+    if "pause" in leader.warnings:
+        return f"the clients of the leader {leader.id} are paused"
     if not facts.voters:
         return ""
     following = _following(facts, leader)

@@ -73,7 +73,8 @@ def _tolerance(spare: int | None, voters: int) -> str:
 
 
 def _consequence(facts: Facts) -> str:
-    if facts.conflict or facts.blocking_node or not facts.up:
+    is_paused = facts.leader and "pause" in facts.leader.warnings
+    if facts.conflict or facts.blocking_node or is_paused or not facts.up:
         return ""
     if facts.leader and facts.leader.dataset_full:
         return "Reads and deletions still work."

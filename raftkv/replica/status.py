@@ -98,6 +98,8 @@ def build_status(
         search_warning=search_warning(search.statuses()),
         script_warning=script_warning,
         budget_warning=warnings.text("budget"),
+        maxclients_warning=warnings.text("maxclients"),
+        pause_warning=warnings.text("pause"),
         is_too_early=store.cluster_version < cluster_version.OLDEST_SERVED,
         is_warming=search.is_warming,
         disk_full=space.full,

@@ -157,4 +157,4 @@ class Holding:
 
 def warning_text(name: str, culprit: str) -> str:
     """Return the warning about the culprit of a budget, such as `the user shop`."""
-    return f"most of the {name} went to {culprit}, so look for a leak there"
+    return f"the largest share of the {name} went to {culprit}, so look for a leak there"

@@ -287,13 +287,15 @@ class Status:
         "The config file and the cluster disagree on this node's addresses"] = ""
     archive_warning: Annotated[str, "`backup.archive_lag_seconds_max` is exceeded"] = ""
     backup_warning: Annotated[str, "`backup.age_seconds_max` is exceeded"] = ""
-    budget_warning: Annotated[str, "One user holds most of something that all users share"] = ""
+    budget_warning: Annotated[str, "Something that all users share is nearly used up"] = ""
     certificate_warning: Annotated[str, "One expires soon, or a new one failed to load"] = ""
     fitness_warning: Annotated[str, "It is unfit to lead; see `replica.cluster.fitness`"] = ""
     lua_warning: Annotated[str, "This node cannot run scripts, and another member can"] = ""
+    maxclients_warning: Annotated[str, "This node refuses new connections"] = ""
     memory_warning: Annotated[str, "The process is near its memory limit, or `memory_full`"] = ""
     old_copy_warning: Annotated[str, "A directory that went back in time awaits admission"] = ""
     password_warning: Annotated[str, "Any client that reaches this node has full access"] = ""
+    pause_warning: Annotated[str, "CLIENT PAUSE holds this node's clients"] = ""
     peer_warning: Annotated[str, "Members are too old, or unreachable for some seconds"] = ""
     pin_warning: Annotated[str, "An empty node waits for its cluster, or the node needs a pin"] = ""
     restore_warning: Annotated[str, "A restore in place is unfinished"] = ""
@@ -449,7 +451,7 @@ class Status:
             return self
         advice = "the node's log names it, as does `raftkv health` with an administrator's login"
         script = self.script_warning and f"a script is refused again and again: {advice}"
-        budget = self.budget_warning and f"one user holds most of a shared budget: {advice}"
+        budget = self.budget_warning and f"a shared budget is nearly used up: {advice}"
         return replace(self, script_warning=script, budget_warning=budget)
 
     @property

@@ -49,7 +49,7 @@ def test_the_other_user_works_on_and_survives_a_killed_leader(tmp_path, way, rou
         session = direct.call("KV", "SESSION", "OPEN")
         assert direct.call("KV", "ONCE", session, 1, 1, "INCR", "shop:once") == 1
 
-        warning = f"most of the {budget} went to the user hog"
+        warning = f"largest share of the {budget} went to the user hog"
         warned = cluster.wait_until(lambda: warned_by(cluster, warning), "a warning")
         health = run_raftkv("health", "--nodes", ",".join(cluster.addresses), directory=tmp_path)
         assert warning in " ".join(health.stdout.split())
