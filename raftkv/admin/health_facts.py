@@ -75,7 +75,7 @@ def _node_facts(report: NodeReport, role: str, *, differs: bool) -> NodeFacts:
         upgrade_waits_for=report.upgrade_waits_for,
         warnings={kind: text for kind, text in warnings.items() if text},
         version=report.version,
-        has_cluster_id=report.last_index > 0,
+        has_cluster_id=bool(report.cluster_id or report.last_index),
     )
 
 

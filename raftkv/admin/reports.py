@@ -121,6 +121,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     started_ms: int
+    cluster_id: str = ""
     version: str = ""
     page: str = ""
     role: str = "follower"
@@ -209,6 +210,7 @@ def node_report(status: Status, tail: LogTail, extras: ReportExtras) -> NodeRepo
         started_ms=extras.started_ms,
         version=extras.version,
         page=extras.page,
+        cluster_id=status.configuration.cluster_id,
         role=str(status.role),
         leader=status.leader_id or "",
         databases=[

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.cluster.browser import check_every_view, log_in
+from tests.support.cluster.browser import check_every_view, headline, log_in
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
@@ -370,3 +371,61 @@ def test_a_deleted_key_is_opened_by_its_name(page: Page, leader: ClusterNode) ->
     page.get_by_role("button", name="Open session:4").press("Enter")
     page.get_by_text("History", exact=True).click()
     page.get_by_role("listitem").filter(has_text="precious").wait_for()
+
+
+def test_another_cluster_at_the_same_address_gets_no_command(tmp_path, page: Page) -> None:
+    with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+        cluster.start_upgraded()
+        (node,) = cluster.nodes
+        open_at(page, node, "data")
+        enter(page, "FLUSHALL")
+        page.get_by_role("dialog").wait_for()
+        node.kill()
+        page.get_by_text("No node is responding").wait_for()
+        shutil.rmtree(node.data_dir)
+        for record in tmp_path.glob("**/raftkv-joined"):
+            shutil.rmtree(record)
+        cluster.start_upgraded()
+        assert node.call("SET", "k", "of another cluster") == b"OK"
+        page.get_by_text("Another cluster now answers").wait_for()
+        page.get_by_text("It belongs to another cluster").wait_for()
+        assert not page.get_by_role("dialog").count()
+        assert not page.get_by_text("All is well").count()
+        page.reload()
+        page.get_by_role("treeitem", name="k").wait_for()
+
+
+def test_pasted_lines_are_not_joined_into_one_command(page: Page, leader: ClusterNode) -> None:
+    open_at(page, leader, "data")
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    for text, kept in (("DEL tmp\nGET k\n", ""), ("GET k\n", "GET k")):
+        page.evaluate("text => navigator.clipboard.writeText(text)", text)
+        page.get_by_label("Command").press("Control+V")
+        page.get_by_role("log").get_by_text("Not pasted").wait_for()
+        assert page.get_by_label("Command").input_value().strip() == kept
+
+
+def test_the_tree_follows_the_keys_of_its_own_database(page: Page, leader: ClusterNode) -> None:
+    leader.call("EVAL", "for i = 1, 6000 do redis.call('SET', i, 1) end", 0)
+    open_at(page, leader, "data?db=3")
+    page.get_by_text("1 key in total").wait_for()
+    assert leader.call("MOVE", "17", 3) == 1
+    page.get_by_text("2 keys in total").wait_for()
+
+
+def test_a_paused_or_full_leader_is_not_called_well(page: Page, leader: ClusterNode) -> None:
+    open_at(page, leader, "cluster")
+    headline(page, "All is well")
+    with Wire(leader.client) as wire:
+        assert wire.call("CLIENT", "PAUSE", 600_000, "WRITE") == b"OK"
+        try:
+            headline(page, f"No writes: the clients of the leader {leader.id} are paused")
+        finally:
+            assert wire.call("CLIENT", "UNPAUSE") == b"OK"
+        headline(page, "All is well")
+        limit = wire.call("CONFIG", "GET", "maxclients")[1]
+        assert wire.call("CONFIG", "SET", "maxclients", 1) == b"OK"
+        try:
+            page.get_by_text("maxclients is reached").wait_for()
+        finally:
+            assert wire.call("CONFIG", "SET", "maxclients", limit) == b"OK"

@@ -74,6 +74,8 @@ export interface Node {
   heard_ms: number;
   round_trip_ms: number | null;
   started_ms: number;
+  /** Empty until it has joined; a node of 0.7.0 sends none. */
+  cluster_id?: string;
   version: string;
   page: string;
   role: string;

@@ -3,6 +3,7 @@
 
 import { FORMAT, type Message } from "./cluster";
 import type { Credentials } from "./login";
+import { isOwnCluster } from "./pin";
 
 // A node sends four messages per second; drop the connection after this much silence.
 const SILENCE_MS = 2500;
@@ -24,8 +25,8 @@ export interface Events {
   checking(): void;
   /** No node has been connected for a second. */
   lost(): void;
-  /** The node uses a different message format than this page. */
-  outdated(): void;
+  /** The page cannot follow this node until it is reloaded. */
+  outdated(reason: string): void;
 }
 
 /** Sent instead of the feed while the node requires a login. */
@@ -44,6 +45,7 @@ export class Connection {
   private timer = 0;
   private lossTimer = 0;
   private isAsked = false;
+  private isForeign = false;
   private hasSentCredentials = false;
   private credentials: Credentials | null = null;
   /** Why the last credentials were rejected; still shown after a reconnection. */
@@ -117,7 +119,10 @@ export class Connection {
     }
     this.isAsked = false;
     this.watch(SILENCE_MS);
-    if (message.format !== FORMAT) this.events.outdated();
+    if (message.format !== FORMAT) return this.events.outdated("The cluster was upgraded since this page was opened.");
+    const id = message.nodes[message.node]?.cluster_id;
+    this.isForeign ||= id ? !isOwnCluster(id) : false;
+    if (this.isForeign) this.events.outdated("Another cluster now answers at this page's address.");
     else this.events.message(message, this.hasSentCredentials ? this.credentials : null);
   }
 

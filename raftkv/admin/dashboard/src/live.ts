@@ -12,8 +12,8 @@ export interface Live {
   cluster: Cluster;
   /** False while no node is connected; `cluster` then holds the last known state. */
   isConnected: boolean;
-  /** Set once the node uses a different message format than this page. */
-  isOutdated: boolean;
+  /** Why the page must be reloaded; empty if it need not. */
+  outdated: string;
   /** The node that the page was loaded from, once it is known. */
   home: string;
   /** `host:port` of the admin port that sends the feed; empty until connected. */
@@ -30,7 +30,7 @@ const LOST = "The node is not responding. Trying again …";
 export const START: Live = {
   cluster: EMPTY,
   isConnected: false,
-  isOutdated: false,
+  outdated: "",
   home: "",
   address: "",
   loginRequest: null,
@@ -76,7 +76,7 @@ export function useFeed<State extends Live>(
         setLive((before) => ({ ...before, loginRequest: before.loginRequest && { reason: "", isChecking: true } })),
       lost: () =>
         setLive((before) => ({ ...before, isConnected: false, loginRequest: before.loginRequest && { reason: LOST } })),
-      outdated: () => setLive((before) => ({ ...before, isOutdated: true })),
+      outdated: (outdated) => setLive((before) => ({ ...before, outdated })),
     });
     connection.current = own;
     return () => own.close();

@@ -5,12 +5,12 @@ import { clock } from "../format";
 import type { Live } from "../live";
 
 export function Notices({ live }: { live: Live }) {
-  const { cluster, isConnected, isOutdated, home } = live;
+  const { cluster, isConnected, outdated, home } = live;
   const notices: React.ReactNode[] = [];
-  if (isOutdated) {
+  if (outdated) {
     notices.push(
       <p key="outdated" className="notice">
-        The cluster was upgraded since this page was opened. Reload the page to continue.
+        {outdated} Reload the page to continue.
       </p>,
     );
   } else if (!isConnected && cluster.at_ms > 0) {

@@ -99,6 +99,7 @@ export function Console({ context, helper }: Props) {
         typed={terminal.history}
         input={input}
         enter={enter}
+        refuse={(problem) => terminal.add({ problem })}
       />
       {doubted?.channel === channel && (
         <Confirm
@@ -124,9 +125,10 @@ interface PromptProps {
   typed: string[];
   input: React.Ref<HTMLInputElement>;
   enter(line: string): void;
+  refuse(problem: string): void;
 }
 
-function Prompt({ prompt, commands, typed, input, enter }: PromptProps) {
+function Prompt({ prompt, commands, typed, input, enter, refuse }: PromptProps) {
   const [line, setLine] = useState("");
   const [back, setBack] = useState(0);
   const [isQuiet, setQuiet] = useState(false);
@@ -157,6 +159,12 @@ function Prompt({ prompt, commands, typed, input, enter }: PromptProps) {
     } else return;
     event.preventDefault();
   };
+  // The field would join the lines, and make arguments of the later commands.
+  const checkLines = (event: React.SyntheticEvent, data: DataTransfer) => {
+    if (!/[\r\n]/.test(data.getData("text").trim())) return;
+    event.preventDefault();
+    refuse("Not pasted: the console takes one line at a time.");
+  };
   return (
     <form
       onSubmit={(event) => {
@@ -181,6 +189,8 @@ function Prompt({ prompt, commands, typed, input, enter }: PromptProps) {
           setQuiet(false);
         }}
         onKeyDown={press}
+        onPaste={(event) => checkLines(event, event.clipboardData)}
+        onDrop={(event) => checkLines(event, event.dataTransfer)}
       />
       <ul id="hints" className="hints" data-single={shown.length === 1}>
         {shown.map((one) => (

@@ -11,7 +11,7 @@ import { KeyCard } from "./KeyCard";
 import { KeyTree } from "./KeyTree";
 import { fromAddress, textOf, toAddress } from "./text";
 
-const SIZES_MS = 2000;
+const SIZES_MS = 1000;
 
 async function readSizes(channel: Channel): Promise<Map<number, number>> {
   const used = textOf(await channel.ask("INFO", "keyspace")).matchAll(/^db(\d+):keys=(\d+)/gm);
@@ -24,17 +24,18 @@ export function DataView({ context, channel }: { context: Context; channel: Chan
   const { item } = useRoute();
   const chosen = item === undefined ? null : fromAddress(item);
   const sizes = usePolled(channel, "sizes", SIZES_MS, readSizes);
+  const known = sizes.problem ? null : sizes.answer;
   return (
     <div className="data" data-chosen={chosen !== null}>
       <section className="card keys" aria-labelledby="keys">
         <header>
           <h2 id="keys">Keys</h2>
-          <DatabaseSelect context={context} sizes={sizes.problem ? null : sizes.answer} />
+          <DatabaseSelect context={context} sizes={known} />
         </header>
         <KeyTree
           key={database}
           channel={channel}
-          total={dataReporterOf(cluster)?.keys ?? 0}
+          total={known ? (known.get(database) ?? 0) : (dataReporterOf(cluster)?.keys ?? 0)}
           chosen={chosen}
           choose={(key) => go({ view: "data", item: toAddress(key), database })}
         />

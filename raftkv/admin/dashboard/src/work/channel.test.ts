@@ -29,8 +29,13 @@ class FakeSocket {
     this.onmessage?.({ data: Uint8Array.from(text, (sign) => sign.charCodeAt(0)).buffer });
   }
 
-  welcome(databases = "*2\r\n:0\r\n:3") {
+  accept(cluster = "ours") {
     this.onopen?.();
+    this.say(`+${cluster}\r\n`);
+  }
+
+  welcome(databases = "*2\r\n:0\r\n:3") {
+    this.accept();
     this.say(`%1\r\n+proto\r\n:3\r\n${databases}\r\n`);
   }
 
@@ -77,7 +82,7 @@ describe("the connection to a node", () => {
     const channel = connect({ user: "ann", password: "a b" });
     const both = Promise.all([channel.ask("GET", "a"), channel.ask("GET", "b")]);
     const socket = FakeSocket.newest();
-    socket.onopen?.();
+    socket.accept();
     expect(socket.sent).toContain("AUTH\r\n$3\r\nann\r\n$3\r\na b\r\n");
     expect(socket.sent).not.toContain("GET");
     socket.say("%0\r\n*0\r\n");
@@ -129,7 +134,7 @@ describe("the connection to a node", () => {
   it("wants a login where the node does, and shows why it was turned away", async () => {
     const channel = connect();
     const waiting = fateOf(channel.ask("GET", "a"));
-    FakeSocket.newest().onopen?.();
+    FakeSocket.newest().accept();
     FakeSocket.newest().say("-NOAUTH Authentication required.\r\n");
     expect(channel.state).toEqual({ phase: "login", reason: "" });
     expect(await waiting).toMatch(/^refused: Log in first/);
@@ -220,11 +225,11 @@ describe("the connection to a node", () => {
 
   it("repeats a login that could not be checked, but no wrong password", () => {
     const channel = connect({ user: "ann", password: "pw" });
-    FakeSocket.newest().onopen?.();
+    FakeSocket.newest().accept();
     FakeSocket.newest().say("-CLUSTERDOWN no leader elected\r\n");
     expect(channel.state).toMatchObject({ phase: "refused", reason: "No leader elected" });
     vi.advanceTimersByTime(2000);
-    FakeSocket.newest().onopen?.();
+    FakeSocket.newest().accept();
     FakeSocket.newest().say("-CLUSTERDOWN invalid username-password pair\r\n");
     vi.advanceTimersByTime(60_000);
     expect(channel.state).toEqual({ phase: "login", reason: "Invalid username-password pair" });
@@ -241,4 +246,14 @@ describe("the connection to a node", () => {
     socket.end();
     expect(channel.state.phase).toBe("connecting");
   });
+});
+
+it("sends neither the password nor a request to another cluster", async () => {
+  const channel = connect({ user: "ann", password: "secret" });
+  FakeSocket.newest().welcome();
+  channel.restart();
+  const waiting = fateOf(channel.request(["FLUSHALL"]));
+  FakeSocket.newest().accept("theirs");
+  expect(await waiting).toBe("refused: It belongs to another cluster");
+  expect(FakeSocket.newest().sent).not.toMatch(/secret|FLUSHALL/);
 });

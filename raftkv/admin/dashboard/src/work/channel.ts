@@ -3,6 +3,7 @@
 
 import { capitalized } from "../format";
 import type { Credentials } from "../login";
+import { isOwnCluster } from "../pin";
 import { Decoder, type Reply, type Argument, encode } from "./resp";
 import { itemsOf, numberOf, show, textOf } from "./text";
 
@@ -177,19 +178,30 @@ export class Channel {
     this.decoder = new Decoder();
   }
 
-  /** Log in and select the database; no request is sent before both have succeeded. */
+  /** Check the cluster, log in and select the database; no request is sent before all have succeeded. */
   private greet(): void {
-    const step = (args: Argument[], settle: Waiting["settle"]) => this.send({ args, settle, fail: () => undefined });
+    this.step(["HELLO", "CLUSTERID"], (id) => {
+      if (id.kind === "error") this.rejected(id.text);
+      else if (isOwnCluster(textOf(id))) this.logIn();
+      else this.rejected(textOf(id) ? "ERR it belongs to another cluster" : "CLUSTERDOWN it has not joined a cluster");
+    });
+  }
+
+  private step(args: Argument[], settle: Waiting["settle"]): void {
+    this.send({ args, settle, fail: () => undefined });
+  }
+
+  private logIn(): void {
     const login: Argument[] =
       this.credentials === null ? [] : ["AUTH", this.credentials.user, this.credentials.password];
-    step(["HELLO", 3, ...login, "SETNAME", "live-page"], (hello) => {
+    this.step(["HELLO", 3, ...login, "SETNAME", "live-page"], (hello) => {
       if (hello.kind === "error") return this.rejected(hello.text);
-      step(["HELLO", "DATABASES"], (own) => {
+      this.step(["HELLO", "DATABASES"], (own) => {
         // A node of 0.7.0 does not know this question.
         if (own.kind !== "error") this.databases = itemsOf(own).map(numberOf);
         if (this.wanted !== undefined && this.databases?.includes(this.wanted) === false) return this.forbid();
         if (this.database === 0) return this.begin();
-        step(["SELECT", this.database], (selected) => {
+        this.step(["SELECT", this.database], (selected) => {
           if (selected.kind !== "error") this.begin();
           else if (/^(NOPERM|ERR)/.test(selected.text)) this.forbid();
           else this.rejected(selected.text);

@@ -98,3 +98,16 @@ describe("a line with a password", () => {
     (typed) => expect(lineOf(typed)).toMatchObject({ text: typed, secrets: [] }),
   );
 });
+
+it("warns of a dangerous command that another one carries", () => {
+  for (const line of ["KV TXN 0 1 1 FLUSHALL 0", "RAFT ON n2 KV ONCE 1 1 FLUSHDB", "FT.DROPINDEX i DD"]) {
+    expect(dangerOf(line.split(" "), 0)).toMatch(/deletes/);
+  }
+  expect(dangerOf(["SET", "flushall", "1"], 0)).toBe("");
+});
+
+it("hides a password in a mistyped command", () => {
+  for (const line of ["redis-cli ACL SETUSER bob >hunter2", "redis-cli -a hunter2 PING", "ACL SETUSER bob ~* +get,>hunter2"]) {
+    expect(lineOf(line).text).not.toContain("hunter2");
+  }
+});

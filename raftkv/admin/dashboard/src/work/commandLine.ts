@@ -1,7 +1,7 @@
 // Console input: argument parsing, completion and warnings for dangerous commands. Pure.
 
 import type { Reply } from "./resp";
-import { HIDDEN, publicLength } from "./secrets";
+import { HIDDEN, commandStarts, publicLength } from "./secrets";
 import { fieldsOf, itemsOf, show, textOf, utf8 } from "./text";
 
 const ESCAPES: Record<string, string> = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
@@ -144,6 +144,7 @@ const DANGERS: [RegExp, string][] = [
   [/^FLUSHALL\b/, "It deletes every key of every database."],
   [/^FLUSHDB\b/, "It deletes every key of the database."],
   [/^KV FLUSHDB\b/, "It deletes every key of that database."],
+  [/^FT\.DROP/, "It deletes the index, and may delete its documents."],
   [/^SWAPDB\b/, "It swaps two databases for all clients."],
   [
     /^(SCRIPT|FUNCTION) FLUSH\b/,
@@ -165,9 +166,9 @@ const DANGERS: [RegExp, string][] = [
 
 /** Return the warning for a dangerous command; empty for other commands. */
 export function dangerOf(args: string[], database: number): string {
-  if (/^RAFT ON$/i.test(args.slice(0, 2).join(" "))) return dangerOf(args.slice(3), database);
-  const start = args.slice(0, 3).join(" ").toUpperCase();
-  return DANGERS.find(([name]) => name.test(start))?.[1].replace("the database", `database ${database}`) ?? "";
+  const commands = commandStarts(args).map((start) => args.slice(start, start + 3).join(" ").toUpperCase());
+  const danger = DANGERS.find(([name]) => commands.some((command) => name.test(command)));
+  return danger?.[1].replace("the database", `database ${database}`) ?? "";
 }
 
 /** Return why the console does not support a command; empty if it does. */

@@ -8,14 +8,19 @@ const CARRIERS = /^(RAFT ON|KV ONCE|KV TXN|ACL DRYRUN|COMMAND GETKEYS\w*) /;
 const RULE = /^\(?([-+~%&]|db=|(on|off|nopass|all[a-z]+|reset[a-z]*|clearselectors)?\)?$)/i;
 const URL_WITH_PASSWORD = /:\/\/[^/@\s]*:[^@\s]+@/;
 
+/** Return the places in a line at which a command may begin. */
+export function commandStarts(words: string[]): number[] {
+  return CARRIERS.test(`${words.slice(0, 2).join(" ").toUpperCase()} `) ? [...words.keys()] : [0];
+}
+
 /**
  * Return how many words at the start of a command are free of secrets. All words after a password
  * count as secret, because one with a space may have been typed without quotes.
  */
 export function publicLength(words: string[]): number {
-  const isCarrier = CARRIERS.test(`${words.slice(0, 2).join(" ").toUpperCase()} `);
-  const starts = isCarrier ? [...words.keys()] : [0];
-  const places = starts.map((start) => secretIn(words, start));
+  // A line for a shell may have a password anywhere.
+  if (/(-cli|raftkv)$/.test(words[0] ?? "")) return 1;
+  const places = commandStarts(words).map((start) => secretIn(words, start));
   places.push(words.findIndex((word) => URL_WITH_PASSWORD.test(word)));
   return places.reduce((least, place) => (place < 0 ? least : Math.min(least, place)), words.length);
 }
@@ -36,7 +41,7 @@ function secretIn(words: string[], start: number): number {
       return first(1, (_, before) => /pass|auth|secret/i.test(before));
     case "ACL":
       if (words[start + 1]?.toUpperCase() === "SETUSER") {
-        return first(2, (word, before) => /^[<>#!]/.test(word) || (!/^SETUSER$/i.test(before) && !isRule(word)));
+        return first(2, (word, before) => /^[#!]|[<>]/.test(word) || (!/^SETUSER$/i.test(before) && !isRule(word)));
       }
       return first(1, (word) => /^[<>]/.test(word));
     default:

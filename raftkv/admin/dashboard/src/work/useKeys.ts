@@ -37,7 +37,7 @@ export interface Keys {
 }
 
 interface Walk {
-  /** Key count from the live feed when the scan began. */
+  /** The key count when the scan began. */
   count: number;
   search: string;
   root: Group;
@@ -67,7 +67,7 @@ function begin(count: number, search: string): Walk {
   };
 }
 
-/** `count`: of the keys in all databases, from the live feed. */
+/** `count`: of the database's keys, or of all keys if the user may not ask for that. */
 export function useKeys(channel: Channel, search: string, count: number): Keys {
   const [, draw] = useReducer((count: number) => count + 1, 0);
   const shown = useRef<Walk>(begin(count, ""));

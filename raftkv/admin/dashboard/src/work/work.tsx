@@ -70,7 +70,7 @@ export default function Work({ view, context }: Props) {
     );
   }
   const via = cluster.nodes.find((node) => node.id === cluster.via);
-  const isStuck = state?.phase === "connecting" && channel.failures >= FAILURES;
+  const isStuck = live.isConnected && state?.phase === "connecting" && channel.failures >= FAILURES;
   return (
     <>
       {isStuck && (
