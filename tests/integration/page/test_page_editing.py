@@ -149,6 +149,7 @@ def test_a_deleted_key_can_be_restored(cluster: RealCluster, page: Page, leader:
     page.get_by_text("There is no such key").wait_for()
     page.get_by_text("History", exact=True).click()
     page.get_by_role("listitem").filter(has_text="name: grace").get_by_role("button").click()
+    page.get_by_role("radio", name="never").check()
     page.get_by_role("dialog").get_by_role("button", name="Restore").click()
     page.get_by_role("row", name="name grace").wait_for()
     assert leader.call("HGETALL", "user") == [b"name", b"grace"]
@@ -157,6 +158,8 @@ def test_a_deleted_key_can_be_restored(cluster: RealCluster, page: Page, leader:
     page.get_by_label("New content of the field").fill("barbara")
     leader.call("FLUSHALL")
     page.get_by_text("The key has been deleted").wait_for()
+    for holder in ("key", "field"):
+        page.get_by_role("group", name=f"The {holder} expires").get_by_label("never").check()
     page.get_by_role("button", name="Recreate with mine").click()
     page.get_by_role("textbox", name="New content").wait_for(state="detached")
     page.get_by_role("row", name="name barbara").wait_for()

@@ -61,6 +61,14 @@ def confirm(page: Page, action: str) -> None:
     page.get_by_role("dialog").wait_for(state="detached")
 
 
+def refuse(page: Page, action: str, reason: str) -> None:
+    """Press a button of the dialog, and wait for its refusal."""
+    dialog = page.get_by_role("dialog")
+    button(dialog, action).click()
+    dialog.get_by_text("Failed:").wait_for()
+    dialog.get_by_text(reason).wait_for()
+
+
 def begin_restore(page: Page, text: str) -> None:
     page.get_by_text("History", exact=True).click()
     page.get_by_role("listitem").filter(has_text=text).get_by_role("button").click()
@@ -178,7 +186,9 @@ def test_a_restore_asks_before_it_drops_a_lease(
     begin_restore(page, "first")
     button(page.get_by_role("dialog"), "Restore").click()
     page.get_by_text("nothing was written").wait_for()
-    confirm(page, "Restore without the lease")
+    other.call("APPEND", "members", " unseen")
+    refuse(page, "Restore without the lease", "The key has changed")
+    confirm(page, "Restore without the lease anyway")
     assert other.call("SMEMBERS", "members") == [b"first"]
 
 
@@ -210,6 +220,100 @@ def test_recreating_an_expired_key_asks_for_its_ttl(
     page.get_by_label("TTL of the key").fill("5")
     confirm(page, "Recreate with mine")
     assert 200 < other.call("TTL", "session") <= 300
+
+
+def test_a_lock_does_not_come_back_for_ever_by_default(
+    page: Page, leader: ClusterNode, other: Wire
+) -> None:
+    lease = other.call("KV", "LEASE", "GRANT", 900_000)
+    other.call("KV", "SET", "lock", "worker", "LEASE", lease)
+    open_key(page, leader, "lock")
+    button(page, "Edit").click()
+    other.call("KV", "LEASE", "REVOKE", lease)
+    refuse(page, "Recreate with mine", "choose when the key expires")
+    button(page, "Cancel").click()
+    begin_restore(page, "worker")
+    refuse(page, "Restore", "choose when the key expires")
+    assert other.call("EXISTS", "lock") == 0
+
+
+def test_never_is_not_set_on_a_key_that_keeps_its_lease(
+    page: Page, leader: ClusterNode, other: Wire
+) -> None:
+    other.call("KV", "SET", "lock", "worker", "LEASE", other.call("KV", "LEASE", "GRANT", 900_000))
+    open_key(page, leader, "lock")
+    button(page, "Set TTL").click()
+    confirm(page, "Set")
+    page.get_by_text("it also has a lease").wait_for()
+    button(page, "Set TTL").click()
+    page.get_by_role("radio", name="never").check()
+    refuse(page, "Set", "would still expire with its lease")
+    confirm(page, "Set without the lease")
+    assert other.pipeline([("TTL", "lock"), ("KV", "LEASED", "lock")]) == [-1, None]
+
+
+def test_a_removal_spares_another_entry_with_the_same_id(
+    page: Page, leader: ClusterNode, other: Wire
+) -> None:
+    other.call("XADD", "log", "1-1", "job", "seen")
+    open_key(page, leader, "log")
+    button(page, "Remove: 1-1").click()
+    other.pipeline([("XADD", "new", "1-1", "job", "unseen"), ("RENAME", "new", "log")])
+    refuse(page, "Remove", "Another entry now has this id")
+    button(page, "Cancel").click()
+    page.get_by_role("row", name="unseen").get_by_role("button", name="Remove").click()
+    other.call("XADD", "log", "2-1", "job", "later")
+    confirm(page, "Remove")
+    assert other.call("XRANGE", "log", "-", "+") == [[b"2-1", [b"job", b"later"]]]
+
+
+def test_a_removal_asks_again_if_it_would_now_delete_the_key(
+    page: Page, leader: ClusterNode, other: Wire
+) -> None:
+    other.call("HSET", "user", "name", "ada", "token", "old")
+    open_key(page, leader, "user")
+    button(page, "Remove: name").click()
+    other.call("HDEL", "user", "token")
+    refuse(page, "Remove", "It is now the last one")
+    confirm(page, "Remove it and the key")
+    assert other.call("EXISTS", "user") == 0
+
+
+def test_list_elements_are_removed_at_maxmemory(
+    page: Page, leader: ClusterNode, other: Wire
+) -> None:
+    other.call("RPUSH", "jobs", *"xaxbxcx")
+    other.call("SET", "padding", "x" * 3_000_000)
+    assert other.call("CONFIG", "SET", "maxmemory", "2mb") == b"OK"
+    try:
+        open_key(page, leader, "jobs")
+        button(page, "Remove: 2").click()
+        refuse(page, "Remove", "between equal ones")
+        button(page, "Cancel").click()
+        for place, left in [(6, "xaxbxc"), (3, "xaxxc"), (0, "axxc")]:
+            button(page, f"Remove: {place}").click()
+            confirm(page, "Remove")
+            assert b"".join(other.call("LRANGE", "jobs", 0, -1)) == left.encode()
+            page.get_by_text(f"{len(left)} elements", exact=True).wait_for()
+    finally:
+        other.call("CONFIG", "SET", "maxmemory", 0)
+
+
+def test_a_user_without_kv_get_deletes_and_is_promised_no_restore(
+    page: Page, leader: ClusterNode, other: Wire
+) -> None:
+    assert other.call("ACL", "SETUSER", "support", "on", ">pw", "~*", "+@all", "-kv|get") == b"OK"
+    other.call("SET", "key", "first")
+    other.pipeline([("ACL", "SETUSER", "default", ">first"), ("AUTH", "first")])
+    try:
+        page.goto(f"http://{leader.admin}/#data/key")
+        log_in(page, "support", "pw")
+        button(page, "Delete").click()
+        page.get_by_role("dialog").get_by_text("may not read the history").wait_for()
+        confirm(page, "Delete")
+        assert other.call("EXISTS", "key") == 0
+    finally:
+        other.call("ACL", "SETUSER", "default", "nopass")
 
 
 def test_the_history_reaches_across_deletions(page: Page, leader: ClusterNode, other: Wire) -> None:
@@ -259,6 +363,7 @@ def test_a_deleted_stream_is_restored(page: Page, leader: ClusterNode, other: Wi
     confirm(page, "Delete")
     page.get_by_text("There is no such key").wait_for()
     begin_restore(page, "2 entries")
+    page.get_by_role("radio", name="never").check()
     confirm(page, "Restore")
     assert other.call("XRANGE", "log", "-", "+") == entries
 
@@ -268,11 +373,12 @@ def test_a_huge_list_is_restored(page: Page, leader: ClusterNode, other: Wire) -
     other.call("DEL", "list")
     open_key(page, leader, "list")
     begin_restore(page, "revision")
+    page.get_by_role("radio", name="never").check()
     confirm(page, "Restore")
     assert other.call("LRANGE", "list", 0, -1) == [b"%d" % number for number in range(150_000)]
 
 
-def test_a_delete_says_beforehand_that_it_cannot_be_undone(
+def test_a_delete_or_restore_says_beforehand_that_it_cannot_be_undone(
     page: Page, leader: ClusterNode, other: Wire
 ) -> None:
     other.call("RPUSH", "list", *range(10_000))
@@ -281,6 +387,11 @@ def test_a_delete_says_beforehand_that_it_cannot_be_undone(
         other.call("RPUSH", "list", "last")
         open_key(page, leader, "list")
         button(page, "Delete").click()
+        page.get_by_role("dialog").get_by_text("does not fit into the history").wait_for()
+        button(page, "Cancel").click()
+        other.pipeline([("SET", "text", "small"), ("SET", "text", "x" * 200_000)])
+        open_key(page, leader, "text")
+        begin_restore(page, "small")
         page.get_by_role("dialog").get_by_text("does not fit into the history").wait_for()
     finally:
         other.call("CONFIG", "SET", "history-bytes-max", 64 << 20)

@@ -1,6 +1,6 @@
 // One key: its value, TTL and history, updated live. Its buttons only open the dialog that writes.
 
-import { useEffect, useState } from "react";
+import { useEffect, useMemo, useState } from "react";
 
 import { bytes, count } from "../format";
 import { type Channel, Failure, type WatchListener } from "./channel";
@@ -10,7 +10,7 @@ import { Editor } from "./Editor";
 import { Expiry } from "./Expiry";
 import { useQuery } from "./hooks";
 import { KeyHistory } from "./KeyHistory";
-import { type Found, PAGE, readKey } from "./read";
+import { type Found, PAGE, readKey, tryGet } from "./read";
 import { StreamGroups } from "./StreamGroups";
 import { type Binary, bytesOf, nameOf, readable } from "./text";
 import { ValueView } from "./ValueView";
@@ -31,9 +31,13 @@ interface Props {
 export function KeyCard({ channel, name, isLed, leave }: Props) {
   const key = bytesOf(name);
   const [most, setMost] = useState(PAGE);
-  const { answer, problem, again } = useQuery(channel, name, async (node) => ({
-    found: await readKey(node, key, most),
-  }));
+  // Only an attempt reveals whether the user may run KV GET, so one is made per connection.
+  const mayGet = useMemo(() => ({ answer: undefined as boolean | undefined }), [channel, channel.generation]);
+  const { answer, problem, again } = useQuery(channel, name, async (node) => {
+    const found = await readKey(node, key, most);
+    if (found) mayGet.answer ??= await tryGet(node, key, found);
+    return { found };
+  });
   useEffect(again, [again, most]);
   const watch = useWatch(channel, name, again);
   const isWatched = watch === "active";
@@ -79,7 +83,7 @@ export function KeyCard({ channel, name, isLed, leave }: Props) {
           <button type="button" onClick={() => offer(expiry(key, found))}>
             Set TTL
           </button>
-          <button type="button" onClick={() => offer(deletion(key, found, watch !== "denied"))}>
+          <button type="button" onClick={() => offer(deletion(key, found, watch !== "denied" && mayGet.answer !== false))}>
             Delete
           </button>
         </ValueView>

@@ -42,7 +42,7 @@ export function TtlEditor(props: { question: Question; choice: Choice; choose(ch
     <fieldset className="lifetime">
       <legend>
         {isPast && "Its TTL has run out. "}
-        {endsAt_ms === undefined && "Its former TTL is unknown. "}
+        {endsAt_ms === undefined && "Its former deadline is unknown. "}
         The {of} expires
       </legend>
       {option("never", "never")}

@@ -2,12 +2,12 @@ import { describe, expect, it } from "vitest";
 
 import { type Channel, Failure } from "./channel";
 import { contentOf, draftOf } from "./draft";
-import { type Step, write } from "./edit";
+import { type Conflict, type Step, look, write } from "./edit";
 import type { Found } from "./read";
 import type { Argument, Reply } from "./resp";
 import { utf8 } from "./text";
 import { proposal, ttlOf } from "./TtlEditor";
-import { addition, deletion, edit } from "./writes";
+import { addition, deletion, edit, removal, whyNotRestored } from "./writes";
 
 const KEY = utf8("h");
 const FIELD = { name: utf8("f"), values: [utf8("old")] };
@@ -112,4 +112,43 @@ it.each(["", "a\nb\n", "a\r\n\r\nb", "\ufeffa\r\n", "\ufeff\ufeff"])("keeps the 
 it.each([undefined, Date.now() - 1])("proposes no TTL in place of the deadline %s", (endsAt_ms) => {
   const question = { of: "key", endsAt_ms } as const;
   expect(() => ttlOf(question, proposal(question))).toThrow("choose when the key expires");
+});
+
+/** Return what a step decides while the key has a revision, and is missing or a list. */
+async function decision(step: Step, revision: number, list?: string[]) {
+  const request = async ([command, second, ...rest]: Argument[]): Promise<Reply> => {
+    if (second === "REVISIONS") return array(integer(revision));
+    if (command === "TYPE") return { kind: "status", text: list ? "list" : "none" };
+    if (!list) return { kind: "null" };
+    if (command === "LLEN") return integer(list.length);
+    const places = list.flatMap((one, place) => (one === "seen" ? [integer(place)] : []));
+    return array(...(rest.includes("RANK") ? places.slice(-1) : places.slice(0, 2)));
+  };
+  const channel = { request, ask: (...args: Argument[]) => request(args) };
+  return (await look(channel as unknown as Channel, KEY, step))[1] as Conflict;
+}
+
+it.each([
+  ["seen", 1, undefined],
+  ["other", 1, "Remove that element"],
+  ["other", 2, undefined],
+])("follows an element of a partly loaded list that ends in %s, first searched at revision %i: %s", async (last, revision, offer) => {
+  const item = { name: utf8("0"), values: [utf8("seen")] };
+  const { step } = removal(KEY, { ...FOUND, value: { ...FOUND.value, kind: "list", length: 3, items: [item] } }, item);
+  await decision(step, revision, ["seen", "middle", last]);
+  expect((await decision(step, 3, ["middle", "seen"])).instead?.action).toBe(offer);
+});
+
+it.each([
+  ["an edit", edit(KEY, FOUND, FIELD), ["key", "field"]],
+  ["an addition", addition(KEY, FOUND), ["key"]],
+])("proposes no TTL if %s brings back what may have got one meanwhile", async (_, { step }, holders) => {
+  const questions = (await decision(step, 0)).instead?.questions ?? [];
+  expect(questions.map((one) => [one.of, proposal(one).mode])).toEqual(holders.map((of) => [of, ""]));
+});
+
+it("restores no other type over a stream", () => {
+  const past = { revision: 1, version: 1, kind: "string", value: { kind: "bytes", bytes: utf8("old") }, endsAt_ms: null } as const;
+  expect(whyNotRestored(past, "stream")).toContain("consumer groups");
+  expect(whyNotRestored(past, "list")).toBe("");
 });

@@ -7,6 +7,8 @@ import { itemsOf, numberOf, textOf } from "./text";
 
 // A retry is needed only if another part of the key changed concurrently.
 const ATTEMPTS = 20;
+// Even a blind step first requires the key as it was read, so only a busy key is written unseen.
+const EXACT_ATTEMPTS = 2;
 /** What fits into one transaction under a node's default limits. */
 export const TRANSACTION_MAX = { commands: 130_000, words: 1_000_000, bytes: 40_000_000 };
 
@@ -45,13 +47,16 @@ export interface Step {
   questions?: Question[];
   /** Whether the commands are right for any content of the key, so that no write can hinder them. */
   isBlind?: boolean;
-  decide(now: Now): Conflict | Go;
+  /** `input` is absent until the user presses the button. */
+  decide(now: Now, input?: Input): Conflict | Go;
 }
 
 export interface Go {
   commands(input: Input): Argument[][];
   /** Why nothing was written if the first command replies 0. */
   ifZero?: string;
+  /** Why the commands need memory, if the user would not expect that. */
+  ifFull?: string;
 }
 
 /** The key is not as the user saw it. */
@@ -64,7 +69,7 @@ export interface Conflict {
 }
 
 /** Read a key's state, and let a step decide on it. */
-export async function look(channel: Channel, key: Uint8Array, step: Step): Promise<[Now, Conflict | Go]> {
+export async function look(channel: Channel, key: Uint8Array, step: Step, input?: Input): Promise<[Now, Conflict | Go]> {
   // The revision is read first, so any later change makes the transaction's compare fail.
   const [revisions, kind, ...replies] = await Promise.all([
     channel.ask("KV", "REVISIONS", key),
@@ -76,28 +81,48 @@ export async function look(channel: Channel, key: Uint8Array, step: Step): Promi
     throw new Failure("refused", "the cluster did not reply in time. Nothing was written");
   });
   const now = { revision: numberOf(itemsOf(revisions)[0]), kind: textOf(kind) as Now["kind"], replies };
-  return [now, step.decide(now)];
+  return [now, step.decide(now, input)];
 }
 
 /** Execute a step once, or return the conflict. Throws a `Failure` if refused or of unknown outcome. */
 export async function write(channel: Channel, key: Uint8Array, step: Step, input: Input): Promise<Conflict | null> {
   for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
-    const [{ revision, kind }, decision] = await look(channel, key, step);
+    const [now, decision] = await look(channel, key, step, input);
     if ("reason" in decision) return decision;
-    const compares = [
-      ...[key, "EXISTS", "=", kind === "none" ? 0 : 1],
-      ...(step.isBlind ? [key, "CREATE", "<", revision + 1] : [key, "MODIFY", "=", revision]),
-    ];
-    const reply = await channel.request(["KV", "TXN", 2, ...compares, ...packed(decision.commands(input)), 0]);
-    const [held, results] = itemsOf(checked(reply));
-    if (numberOf(held) === 0) continue;
-    const [first, ...others] = itemsOf(results);
+    const isExact = !step.isBlind || attempt < EXACT_ATTEMPTS;
+    const results = await transact(channel, key, now, isExact, packed(decision.commands(input))).catch((error: unknown) => {
+      if (!decision.ifFull || !(error instanceof Failure) || !/\bOOM\b/.test(error.reply)) throw error;
+      throw new Failure("refused", decision.ifFull);
+    });
+    if (results === null) continue;
+    const [first, ...others] = results;
     if (textOf(checked(first)) === "0" && decision.ifZero) throw new Failure("refused", decision.ifZero);
     const error = others.find((one) => one.kind === "error");
     if (error) throw new Failure("unknown", `Only a part was written: ${textOf(error)}`);
     return null;
   }
   throw new Failure("refused", "the key changes too fast. Nothing was written");
+}
+
+/** Execute commands if the key is as it was, and return their replies; else null. */
+async function transact(channel: Channel, key: Uint8Array, { revision, kind }: Now, isExact: boolean, commands: Argument[]) {
+  const compares = [
+    ...[key, "EXISTS", "=", kind === "none" ? 0 : 1],
+    ...(isExact ? [key, "MODIFY", "=", revision] : [key, "CREATE", "<", revision + 1]),
+  ];
+  const reply = await channel.request(["KV", "TXN", 2, ...compares, ...commands, 0]);
+  // A compare needs permission for KV GET. KV EXEC does not, but can only require the exact revision.
+  if (deniesGet(reply)) {
+    const results = checked(await channel.request(["KV", "EXEC", 1, key, revision, ...commands]));
+    return results?.kind === "null" ? null : itemsOf(results);
+  }
+  const [held, results] = itemsOf(checked(reply));
+  return numberOf(held) === 0 ? null : itemsOf(results);
+}
+
+/** Whether a reply says that the user may not run KV GET. */
+export function deniesGet(reply: Reply): boolean {
+  return reply.kind === "error" && /^NOPERM .*'kv\|get'/.test(reply.text);
 }
 
 /** Lay out commands as a branch of KV TXN. A node would drop the connection for too large a one. */

@@ -1,8 +1,8 @@
 // Reads a key's value and history, limited to what the page shows.
 
 import { type Channel, Failure, type WatchListener } from "./channel";
-import { type Item, type Kind, READ_BYTES_MAX, TYPES } from "./dataTypes";
-import { tryRead } from "./edit";
+import { type Item, type Kind, READ_BYTES_MAX, STRING_BYTES_MAX, TYPES } from "./dataTypes";
+import { deniesGet, tryRead } from "./edit";
 import type { Reply } from "./resp";
 import { fieldsOf, itemsOf, numberOf, textOf } from "./text";
 
@@ -63,6 +63,11 @@ export async function readKey(
     revision: numberOf(itemsOf(revisions)[0]),
     historyBytes: history.kind === "error" ? null : numberOf(limits.get("revisions_kept")) && numberOf(limits.get("bytes_kept")),
   };
+}
+
+/** Return whether the user may run KV GET. A large value is not read for that. */
+export async function tryGet(channel: Channel, key: Uint8Array, { size }: Found): Promise<boolean> {
+  return !deniesGet(await tryRead(channel, ["KV", "GET", key, ...(size > STRING_BYTES_MAX ? ["REV", 1] : [])]));
 }
 
 /** One earlier revision of a key. */
