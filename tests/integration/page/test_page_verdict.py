@@ -195,7 +195,7 @@ class Bench:
         if any(spares):
             for name in self.running:
                 assert self.survives_without(name), f"{verdicts}, but {name} was needed"
-                self.verdicts(case)
+                self.until(lambda: any(self.shown(one)[2] for one in self.running))
         return verdicts
 
 
@@ -214,6 +214,23 @@ def three(tmp_path_factory):
 @pytest.fixture
 def bench(three, page, monkeypatch):
     return Bench(*three, page, monkeypatch)
+
+
+@pytest.mark.long
+def test_five_nodes(tmp_path, page, monkeypatch):
+    """It comes first, so that the lab of three nodes does not run beside it."""
+    with contextlib.contextmanager(serving)(tmp_path, "--nodes", "5") as (lab, url):
+        bench = Bench(lab, url, page, monkeypatch)
+        for case in ("disk A", "cut LA", "cut AB, kill C"):
+            bench.inject(case)
+            assert 1 in [spare for *_, spare in bench.check(case).values()]
+        case = "cut LA, cut LB, cut LC"
+        names = bench.inject(case)
+        page.goto(url)
+        why = f"{names['L']} is cut off from the majority. {names['D']} reaches a majority"
+        page.get_by_role("log").get_by_text(why).wait_for()
+        assert not page.get_by_text("5 of 5").count()
+        bench.until(lambda: [bench.compare(name) for name in bench.running])
 
 
 def test_a_follower_that_is_cut_from_the_leader_says_so(bench, page):
@@ -248,19 +265,3 @@ def test_a_failure_that_the_page_tolerates_stops_no_write(bench):
 def test_the_verdicts_agree_with_each_other_and_with_real_writes(bench, case):
     bench.inject(case)
     print(case, bench.check(case))
-
-
-@pytest.mark.long
-def test_five_nodes(tmp_path, page, monkeypatch):
-    with contextlib.contextmanager(serving)(tmp_path, "--nodes", "5") as (lab, url):
-        bench = Bench(lab, url, page, monkeypatch)
-        for case in ("disk A", "cut LA", "cut AB, kill C"):
-            bench.inject(case)
-            assert 1 in [spare for *_, spare in bench.check(case).values()]
-        case = "cut LA, cut LB, cut LC"
-        names = bench.inject(case)
-        page.goto(url)
-        why = f"{names['L']} is cut off from the majority. {names['D']} reaches a majority"
-        page.get_by_role("log").get_by_text(why).wait_for()
-        assert not page.get_by_text("5 of 5").count()
-        bench.until(lambda: [bench.compare(name) for name in bench.running])
