@@ -303,15 +303,15 @@ def test_a_user_without_kv_get_deletes_and_is_promised_no_restore(
     page: Page, leader: ClusterNode, other: Wire
 ) -> None:
     assert other.call("ACL", "SETUSER", "support", "on", ">pw", "~*", "+@all", "-kv|get") == b"OK"
-    other.call("SET", "key", "first")
+    other.call("SET", "ticket", "first")
     other.pipeline([("ACL", "SETUSER", "default", ">first"), ("AUTH", "first")])
     try:
-        page.goto(f"http://{leader.admin}/#data/key")
+        page.goto(f"http://{leader.admin}/#data/ticket")
         log_in(page, "support", "pw")
         button(page, "Delete").click()
         page.get_by_role("dialog").get_by_text("may not read the history").wait_for()
         confirm(page, "Delete")
-        assert other.call("EXISTS", "key") == 0
+        assert other.call("EXISTS", "ticket") == 0
     finally:
         other.call("ACL", "SETUSER", "default", "nopass")
 
