@@ -45,7 +45,7 @@ def test_the_death_of_a_leader_is_seen_without_a_reload(
     verdict = page.get_by_role("region", name="The cluster is available")
     reason = rf"{successor.id} has been the leader since \S+, because {leader.id} {SILENT}"
     verdict.get_by_text(re.compile(reason)).wait_for()
-    verdict.get_by_text(re.compile(f"{leader.id} (is|has been) unreachable")).wait_for()
+    verdict.get_by_text(f"{leader.id}: unreachable").wait_for()
     if opened is leader:
         page.get_by_text(f"{leader.id} stopped responding").wait_for()
 

@@ -42,6 +42,14 @@ describe("an outage", () => {
     expect(outages("LLL  ", ...election("n3", 58_900, 59_000))).toEqual([[58_500, 59_000, "exact"]]);
   });
 
+  it("is not joined to an earlier one if a leader was heard between them", () => {
+    expect(outages("L--  -L", ...election("n3", 58_600, 58_700))).toEqual([
+      [54_000, 56_000, "about"],
+      [58_200, 58_700, "exact"],
+    ]);
+    expect(outages("L----LL", ...election("n3", 58_600, 58_700))).toHaveLength(2);
+  });
+
   it("is shown for each of several elections in a row", () => {
     const events = [...election("n3", 55_500, 55_600), led("n3", 57_000, "", 3, 10), led("n3", 57_020, "n1", 3)];
     expect(outages("LL---LL", ...events)).toEqual([

@@ -17,12 +17,12 @@ export interface Outage extends Period {
 export function outagesOf(cluster: Cluster, points: Point[]): Outage[] {
   let elections = electionsOf(cluster, points);
   const gaps: Outage[] = [];
-  for (const gap of gapsIn(cluster, points)) {
+  for (const gap of gapsIn(cluster, points, elections)) {
     const timed = elections.filter((one) => one.length === "exact" && isNear(one, gap));
     const isTimed = (point: Point) => timed.some((one) => isNear(one, point));
     if (!gap.isOngoing && points.filter((point) => overlaps(point, gap)).every(isTimed)) continue;
     gaps.push(gap);
-    elections = elections.filter((one) => !isNear(one, gap));
+    elections = elections.filter((one) => !isNear(one, gap) || (one.length === "exact" && one.from_ms >= gap.to_ms));
   }
   return [...elections, ...gaps].sort((a, b) => a.from_ms - b.from_ms);
 }
@@ -31,14 +31,16 @@ function isNear(one: Period, other: Period): boolean {
   return overlaps({ from_ms: one.from_ms - SLACK_MS, to_ms: one.to_ms + SLACK_MS }, other);
 }
 
-/** Return the runs of points without a leader. */
-function gapsIn(cluster: Cluster, points: Point[]): Outage[] {
+/** Return the runs of points without a leader. A run ends where a leader was heard. */
+function gapsIn(cluster: Cluster, points: Point[], elections: Outage[]): Outage[] {
   const gaps: Outage[] = [];
   for (const [place, { from_ms, to_ms, isLeaderless }] of points.entries()) {
     if (!isLeaderless) continue;
     const [before, after] = [points[place - 1], points[place + 1]];
     const isJoined = before !== undefined && from_ms - before.to_ms < JOINED_MS;
-    const earlier = isJoined && before.isLeaderless ? gaps.pop() : undefined;
+    const wasLed = (since_ms: number) =>
+      elections.some((one) => one.length === "exact" && since_ms <= one.from_ms && one.from_ms < to_ms);
+    const earlier = isJoined && before.isLeaderless && !wasLed(before.to_ms) ? gaps.pop() : undefined;
     const gap: Outage = { from_ms, length: isJoined ? "about" : "least", ...earlier, to_ms };
     if (after === undefined && ledTermOf(cluster) === 0) gaps.push({ ...gap, to_ms: cluster.at_ms, isOngoing: true });
     else gaps.push((after?.from_ms ?? cluster.at_ms) - to_ms < JOINED_MS ? gap : { ...gap, length: "least" });
