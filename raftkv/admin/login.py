@@ -4,7 +4,7 @@ This module implements both forms and their errors. The server decides by the cl
 who may view the status; while there are no passwords, anyone may whom protected mode lets in.
 
     Authorization: Basic ...                  for `/api/status`
-    {"login": "needed"}                       from the node, as the first frame of `/api/live`
+    {"login": "needed", "cluster_id": "..."}  from the node, as the first frame of `/api/live`
     {"user": "...", "password": "..."}        the page's response
     {"login": "refused", "reason": "..."}     from the node; the page may try again. With
                                               `"passing": true` the login could not be checked
@@ -30,7 +30,6 @@ from raftkv.types.protected_mode import DENIED, is_from_other_machine
 ATTEMPTS_MAX: Final = 5
 DEFAULT_USER: Final = "default"
 _CHALLENGE: Final = 'Basic realm="raftkv", charset="UTF-8"'
-_NEEDED: Final = json.dumps({"login": "needed"})
 NO_LOGIN: Final = "A user name and password are required."
 TOO_OFTEN: Final = "Too many failed logins. Reconnect to try again."
 NOT_UNDERSTOOD: Final = 'The login message must be {"user": "...", "password": "..."}'
@@ -84,6 +83,11 @@ class AdminAuthenticator(Protocol):
     @property
     def is_protected(self) -> bool:
         """Whether other machines are refused, because the cluster has no password."""
+        ...
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of this node's cluster; empty if it has joined none."""
         ...
 
     def without_login(self) -> AdminAccess:
@@ -184,7 +188,9 @@ async def let_in(
     if visitor.may_see:
         return visitor
     denial = json.dumps({"login": "refused", "reason": _REJECTIONS["DENIED"].reason})
-    await socket.send_str(denial if visitor.is_kept_out else _NEEDED)
+    # A page that has reconnected must know whose node it would send its password to.
+    needed = json.dumps({"login": "needed", "cluster_id": authenticator.cluster_id})
+    await socket.send_str(denial if visitor.is_kept_out else needed)
     for _ in range(ATTEMPTS_MAX):
         message = await socket.receive()
         if message.type is not WSMsgType.TEXT:

@@ -97,6 +97,10 @@ class AdminLogins:
     def is_protected(self) -> bool:
         return self._service.accounts.is_protected
 
+    @property
+    def cluster_id(self) -> str:
+        return self._service.replica.configuration.cluster_id
+
     def without_login(self) -> AdminLogin:
         """Return the `AdminLogin` for a request without credentials."""
         return AdminLogin(self._service.accounts, ConnectionSettings(self._service.config))

@@ -85,7 +85,9 @@ def test_a_page_is_a_client_like_any_other(tmp_path: Path) -> None:
                 f"http://{follower.admin}/api/live",
                 headers={"Origin": f"http://{follower.admin}"},
             ) as live:
-                assert await live.receive_json(timeout=20) == {"login": "needed"}
+                cluster_id = follower.call("HELLO", "CLUSTERID").decode()
+                needed = {"login": "needed", "cluster_id": cluster_id}
+                assert await live.receive_json(timeout=20) == needed
                 await live.send_json({"user": "ann", "password": "pw"})
                 second = await reach(session, other, follower)
                 assert await second.ask("AUTH", "ann", "pw") == b"OK"

@@ -395,6 +395,31 @@ def test_another_cluster_at_the_same_address_gets_no_command(tmp_path, page: Pag
         page.get_by_role("treeitem", name="k").wait_for()
 
 
+def test_another_cluster_at_the_same_address_gets_no_password(tmp_path, page: Page) -> None:
+    sent: list[str] = []
+    page.on("websocket", lambda socket: socket.on("framesent", lambda one: sent.append(str(one))))
+    with RealCluster(tmp_path, size=1, overrides=PATIENT) as cluster:
+        cluster.start_upgraded()
+        (node,) = cluster.nodes
+        assert node.call("ACL", "SETUSER", "default", ">first-secret") == b"OK"
+        open_at(page, node, "cluster")
+        log_in(page, "", "first-secret")
+        headline(page, "All is well")
+        node.kill()
+        page.get_by_text("No node is responding").wait_for()
+        sent.clear()
+        for directory in (node.data_dir, *tmp_path.glob("**/raftkv-joined")):
+            shutil.rmtree(directory)
+        # The page must not meet the new cluster before that has a password.
+        page.context.set_offline(True)
+        cluster.start_upgraded()
+        assert node.call("ACL", "SETUSER", "default", ">second-secret") == b"OK"
+        page.context.set_offline(False)
+        page.get_by_text(re.compile("Another cluster now answers|Wrong user")).wait_for()
+        assert "first-secret" not in str(sent)
+        page.get_by_text("Another cluster now answers").wait_for()
+
+
 def test_pasted_lines_are_not_joined_into_one_command(page: Page, leader: ClusterNode) -> None:
     open_at(page, leader, "data")
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])

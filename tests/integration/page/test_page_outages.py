@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from tests.support.chaos.hanging_disk import GatedDisk
 from tests.support.cluster.browser import headline, log_in
 from tests.support.cluster.processes import PATIENT, SMALL_SEGMENTS, RealCluster, run_raftkv
 from tests.support.cluster.tmpfs import ballast, fill_disk, on_small_disks
@@ -117,6 +118,24 @@ def test_full_disks_count_as_raftkv_health_counts_them_and_nothing_stays_green(t
             node.pause()
         headline(page, "The state of the cluster is unknown")
         assert not page.evaluate(GREEN)
+
+
+def test_hanging_disks_turn_the_page_red_once_a_client_writes(tmp_path, page):
+    with RealCluster(tmp_path, overrides=PATIENT) as cluster:
+        disks = {node: GatedDisk(node) for node in cluster.nodes}
+        cluster.start_upgraded()
+        leader = cluster.wait_until_settled()
+        page.goto(f"http://{leader.admin}/")
+        headline(page, "All is well")
+        for node in cluster.others(leader):
+            disks[node].hang("sync")
+        assert isinstance(leader.call("SET", "key", "value"), ReplyError)
+        headline(page, "No writes")
+        assert not page.evaluate(GREEN)
+        for disk in disks.values():
+            disk.release()
+        headline(page, "All is well")
+        assert cluster.wait_for_leader().call("SET", "key", "value") == b"OK"
 
 
 @pytest.mark.parametrize("is_own", [True, pytest.param(False, marks=pytest.mark.long)])

@@ -25,6 +25,7 @@ from tests.support.observe.exchanges import Network
 from tests.support.observe.statuses import LEADER
 from tests.support.server.harness import Node
 
+LOGIN_NEEDED = {"login": "needed", "cluster_id": "cccccccccccccccccccccccccccccccc"}
 # The header that a local proxy adds when it forwards a remote browser's request.
 ELSEWHERE = {"X-Forwarded-For": "10.0.0.9"}
 
@@ -95,7 +96,7 @@ class AdminPort:
         try:
             async with self.connect("/api/live", **headers) as socket:
                 told = await hear(socket)
-                if told == {"login": "needed"} and login:
+                if told == LOGIN_NEEDED and login:
                     await socket.send_json({"user": login[0], "password": login[1]})
                     told = await hear(socket)
                 return str(told.get("reason") or told.get("login") or told["node"])

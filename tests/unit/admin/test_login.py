@@ -10,7 +10,7 @@ import pytest
 from raftkv.admin import login as authenticator
 from raftkv.admin import pages
 from raftkv.server.auth import logins
-from tests.support.server.admin_port import AdminPort, hear, run
+from tests.support.server.admin_port import LOGIN_NEEDED, AdminPort, hear, run
 from tests.support.server.harness import Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -112,7 +112,7 @@ def test_revoking_access_closes_the_live_socket(line: str) -> None:
 
     async def scenario(port: AdminPort) -> None:
         async with port.connect("/api/live") as socket:
-            assert await hear(socket) == {"login": "needed"}
+            assert await hear(socket) == LOGIN_NEEDED
             assert port.pages.count == 0
             await socket.send_json({"user": "bob", "password": "pw"})
             assert (await hear(socket))["node"] == "n1"
@@ -148,7 +148,7 @@ def test_a_page_that_needed_no_login_ends_with_the_first_password() -> None:
 def test_too_many_failed_logins_or_a_malformed_one_close_the_socket() -> None:
     async def scenario(port: AdminPort) -> None:
         async with port.connect("/api/live") as socket:
-            assert await hear(socket) == {"login": "needed"}
+            assert await hear(socket) == LOGIN_NEEDED
             for _ in range(authenticator.ATTEMPTS_MAX):
                 await socket.send_json({"user": "bob", "password": "wrong"})
                 told = {"login": "refused", "reason": "Wrong user or password."}
@@ -156,7 +156,7 @@ def test_too_many_failed_logins_or_a_malformed_one_close_the_socket() -> None:
             assert await ending(socket) == (1008, authenticator.TOO_OFTEN)
         for said in ("hello", "{}", '{"user": "bob"}', '{"user": 1, "password": "pw"}'):
             async with port.connect("/api/live") as socket:
-                assert await hear(socket) == {"login": "needed"}
+                assert await hear(socket) == LOGIN_NEEDED
                 await socket.send_str(said)
                 assert await ending(socket) == (1008, authenticator.NOT_UNDERSTOOD)
 
@@ -177,7 +177,7 @@ def test_a_node_without_a_leader_goes_by_the_users_that_it_has() -> None:
         reason = "Wrong user or password, as far as this node knows. It has no leader."
         assert await port.see_status("bob", "wrong") == f"401 {reason}"
         async with port.connect("/api/live") as socket:
-            assert await hear(socket) == {"login": "needed"}
+            assert await hear(socket) == LOGIN_NEEDED
             await socket.send_json({"password": "wrong"})
             assert await hear(socket) == {"login": "refused", "reason": reason}
         node.replica.lead("n1")

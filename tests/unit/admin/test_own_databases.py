@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.types.own_databases import report_within
 from tests.support.observe.statuses import LEADER, NEIGHBOUR, TWO_APPLICATIONS
-from tests.support.server.admin_port import hear, run
+from tests.support.server.admin_port import LOGIN_NEEDED, hear, run
 from tests.support.server.harness import Node
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -33,7 +33,7 @@ def fill(port):
 
 
 async def log_in(socket, user):
-    assert await hear(socket) == {"login": "needed"}
+    assert await hear(socket) == LOGIN_NEEDED
     await socket.send_json({"user": user, "password": "pw"})
     return await hear(socket)
 

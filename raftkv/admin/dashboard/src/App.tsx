@@ -64,7 +64,7 @@ export function App() {
         )
       }
     >
-      {loginRequest !== null ? (
+      {loginRequest !== null && !live.outdated ? (
         <LoginForm
           reason={loginRequest.reason}
           isChecking={loginRequest.isChecking}
@@ -76,7 +76,7 @@ export function App() {
           <Notices live={live} />
           {hasData && (
             <div className="fresh" data-stale={!isConnected}>
-              <HealthBanner health={healthOf(cluster, isConnected && !live.outdated)} isBrief={view !== "cluster"} />
+              <HealthBanner health={healthOf(cluster, isConnected)} isBrief={view !== "cluster"} />
               {!isWork(view) && <ClusterPart view={view} live={live} />}
               {(isWork(view) || view === "replication") && (
                 <Suspense fallback={<p className="nothing">Loading …</p>}>

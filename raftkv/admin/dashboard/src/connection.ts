@@ -32,6 +32,8 @@ export interface Events {
 /** Sent instead of the feed while the node requires a login. */
 interface LoginMessage {
   login: "needed" | "refused";
+  /** A node of 0.7.0 sends none. */
+  cluster_id?: string;
   reason?: string;
   /** The credentials cannot be checked right now; try again. */
   passing?: boolean;
@@ -45,7 +47,6 @@ export class Connection {
   private timer = 0;
   private lossTimer = 0;
   private isAsked = false;
-  private isForeign = false;
   private hasSentCredentials = false;
   private credentials: Credentials | null = null;
   /** Why the last credentials were rejected; still shown after a reconnection. */
@@ -113,16 +114,19 @@ export class Connection {
     }
     this.resetLoss();
     const message = JSON.parse(text) as Message | LoginMessage;
+    const id = "login" in message ? message.cluster_id : message.nodes?.[message.node]?.cluster_id;
+    if (id && !isOwnCluster(id)) {
+      this.close();
+      this.events.outdated("Another cluster now answers at this page's address.");
+      return;
+    }
     if ("login" in message) {
       this.asked(message);
       return;
     }
     this.isAsked = false;
     this.watch(SILENCE_MS);
-    if (message.format !== FORMAT) return this.events.outdated("The cluster was upgraded since this page was opened.");
-    const id = message.nodes[message.node]?.cluster_id;
-    this.isForeign ||= id ? !isOwnCluster(id) : false;
-    if (this.isForeign) this.events.outdated("Another cluster now answers at this page's address.");
+    if (message.format !== FORMAT) this.events.outdated("The cluster was upgraded since this page was opened.");
     else this.events.message(message, this.hasSentCredentials ? this.credentials : null);
   }
 

@@ -76,7 +76,7 @@ export function useFeed<State extends Live>(
         setLive((before) => ({ ...before, loginRequest: before.loginRequest && { reason: "", isChecking: true } })),
       lost: () =>
         setLive((before) => ({ ...before, isConnected: false, loginRequest: before.loginRequest && { reason: LOST } })),
-      outdated: (outdated) => setLive((before) => ({ ...before, outdated })),
+      outdated: (outdated) => setLive((before) => ({ ...before, isConnected: false, outdated })),
     });
     connection.current = own;
     return () => own.close();

@@ -9,7 +9,7 @@ from raftkv.config.schema import SecurityConfig, TlsConfig
 from raftkv.server.net.tls_connection import TlsConnection
 from raftkv.types.protected_mode import DENIED, is_from_other_machine
 from tests.support.server import harness
-from tests.support.server.admin_port import ELSEWHERE, hear, run
+from tests.support.server.admin_port import ELSEWHERE, LOGIN_NEEDED, hear, run
 from tests.support.server.harness import Node, pipeline
 
 pytestmark = pytest.mark.usefixtures("cheap_passwords")
@@ -125,7 +125,7 @@ def test_a_page_on_another_machine_is_closed_when_the_password_is_removed():
 
     async def scenario(port):
         async with port.connect("/api/live", **ELSEWHERE) as socket:
-            assert await hear(socket) == {"login": "needed"}
+            assert await hear(socket) == LOGIN_NEEDED
             await socket.send_json({"password": "pw"})
             assert (await hear(socket))["node"] == "n1"
             admin.send("ACL SETUSER default nopass")
