@@ -30,7 +30,7 @@ def connect(cluster, gateway, user, count=1):
 
 
 def warned_of(caplog, budget):
-    texts = [text for text in caplog.messages if f"most of the gateway's {budget}" in text]
+    texts = [text for text in caplog.messages if f"share of the gateway's {budget}" in text]
     return [text.partition("the user ")[2].partition(",")[0] for text in texts]
 
 
