@@ -113,7 +113,9 @@ def test_the_reconnection_is_the_last_event_of_a_partition(lab_page: Page, page:
     for cable in cables_of(page, node):
         cable.click()
     page.get_by_role("link", name="Timeline").press("Enter")
-    links = page.get_by_role("listitem").filter(has_text=re.compile("lost|connected"))
+    # The lab's story has list items too, and it stays for a moment after the link is followed.
+    events = page.get_by_role("region", name="Events").get_by_role("listitem")
+    links = events.filter(has_text=re.compile("lost|connected"))
     links.first.get_by_text(re.compile("lost")).wait_for()
     page.get_by_role("link", name="Lab", exact=True).press("Enter")
     page.get_by_role("button", name="Revert all faults").click()
