@@ -22,7 +22,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from tests.support.cluster.browser import QUIET, WAIT_MS
+from tests.support.cluster.browser import QUIET, WAIT_MS, go_to
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.writers import fill, repeating
 from tests.support.lab.process import running_lab
@@ -59,7 +59,7 @@ def write_until(ended: threading.Event, cluster: RealCluster) -> None:
 
 
 def take(page: Page, view: str, name: str) -> None:
-    page.get_by_role("link", name=view).click()
+    go_to(page, view)
     shoot(page, name)
 
 
@@ -99,7 +99,7 @@ def take_page(browser: Browser) -> None:
 
 def take_request(page: Page, cluster: RealCluster) -> None:
     """Capture the trace of one write."""
-    page.get_by_role("link", name="Replication").click()
+    go_to(page, "Replication")
     card = page.get_by_role("region", name="Follow a request")
     card.get_by_role("button", name=f"Send to {cluster.wait_for_leader().id}").click()
     card.get_by_text("the reply was sent").wait_for()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from raftkv.deploy.processes import load_record
-from tests.support.cluster.browser import check_every_view, headline
+from tests.support.cluster.browser import check_every_view, go_to, headline
 from tests.support.lab.process import Lab, running_lab
 
 if TYPE_CHECKING:
@@ -112,15 +112,13 @@ def test_the_reconnection_is_the_last_event_of_a_partition(lab_page: Page, page:
     node = next(name for name in ("n1", "n2", "n3") if name != leader_of(page))
     for cable in cables_of(page, node):
         cable.click()
-    page.get_by_role("link", name="Timeline").press("Enter")
-    # The lab's story has list items too, and it stays for a moment after the link is followed.
-    events = page.get_by_role("region", name="Events").get_by_role("listitem")
-    links = events.filter(has_text=re.compile("lost|connected"))
+    go_to(page, "Timeline", by_keyboard=True)
+    links = page.get_by_role("listitem").filter(has_text=re.compile("lost|connected"))
     links.first.get_by_text(re.compile("lost")).wait_for()
-    page.get_by_role("link", name="Lab", exact=True).press("Enter")
+    go_to(page, "Lab", by_keyboard=True)
     page.get_by_role("button", name="Revert all faults").click()
     headline(page, "All is well")
-    page.get_by_role("link", name="Timeline").press("Enter")
+    go_to(page, "Timeline", by_keyboard=True)
     assert "connected" in links.first.inner_text()
 
 
@@ -191,7 +189,7 @@ def test_every_lab_view_is_accessible(lab_page: Page, page: Page) -> None:
     cable.click()
     cable.and_(page.locator("[aria-pressed=true]")).wait_for()
     check_every_view(page, ["Lab", "Cluster", "Timeline", "Now", "Replication"])
-    page.get_by_role("link", name="Lab", exact=True).click()
+    go_to(page, "Lab")
     page.get_by_role("button", name="Revert all faults").click()
     headline(page, "All is well")
 

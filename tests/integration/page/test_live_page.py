@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from raftkv.admin.samples import Sample
-from tests.support.cluster.browser import check_every_view, headline
+from tests.support.cluster.browser import check_every_view, go_to, headline
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
@@ -78,7 +78,7 @@ def test_the_timeline_tells_why_and_can_be_read_by_keyboard(
     leader = cluster.wait_for_leader()
     page.goto(f"http://{cluster.others(leader)[0].admin}/")
     headline(page, "All is well")
-    page.get_by_role("link", name="Timeline").press("Enter")
+    go_to(page, "Timeline", by_keyboard=True)
     page.get_by_role("button", name="Elections").press("Space")
     story = page.get_by_role("list").filter(has_text="became leader")
     leader.kill()

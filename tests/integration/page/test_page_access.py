@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from raftkv.kv.catalog.cluster_version import LAST_RELEASED, NEWEST
-from tests.support.cluster.browser import WAIT_MS, headline, log_in
+from tests.support.cluster.browser import WAIT_MS, go_to, headline, log_in
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.tls import CLIENT, encrypt, make_certificates
 from tests.support.cluster.wire import Wire
@@ -49,7 +49,7 @@ def visit(page: Page, origin: str, verdict: str = "All is well") -> None:
     page.goto(f"{origin}/")
     log_in(page, "ann", "pw")
     headline(page, verdict)
-    page.get_by_role("navigation").get_by_role("link", name="Data").click()
+    go_to(page, "Data")
 
 
 def edit_and_read(page: Page, text: str) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.support.cluster.browser import check_every_view, headline, log_in
+from tests.support.cluster.browser import check_every_view, go_to, headline, log_in
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
@@ -59,10 +59,6 @@ def call_in(node: ClusterNode, database: int, *words: str) -> Any:
 
 def open_at(page: Page, node: ClusterNode, place: str) -> None:
     page.goto(f"http://{node.admin}/#{place}")
-
-
-def go_to(page: Page, view: str) -> None:
-    page.get_by_role("navigation").get_by_role("link", name=view, exact=True).click()
 
 
 def enter(page: Page, line: str, answer: str = "") -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.cluster.browser import check_every_view, headline, log_in
+from tests.support.cluster.browser import check_every_view, go_to, headline, log_in
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
@@ -491,11 +491,11 @@ def test_the_client_that_hammers_and_its_key_stand_out(
         clients.get_by_text("modest").wait_for()
         page.get_by_role("button", name="Pause").click()
         check_every_view(page, ["Top"])
-        page.get_by_role("navigation").get_by_role("link", name="Operate").click()
+        go_to(page, "Operate")
         page.get_by_role("group", name="Node").get_by_role("button", name=leader.id).click()
         rows = page.get_by_role("region", name="Connections").locator("tbody tr")
         rows.first.get_by_text("hammer").wait_for()
-        page.get_by_role("navigation").get_by_role("link", name="Top").click()
+        go_to(page, "Top")
         keys = page.get_by_role("region", name="Hottest keys").locator("tbody tr")
         keys.first.get_by_role("link", name="hot:key").click()
     page.get_by_label("Value", exact=True).get_by_text("its value").wait_for()
@@ -524,14 +524,14 @@ def test_a_login_covers_live_updates_and_commands_on_every_node(tmp_path: Path, 
         page.get_by_role("button", name="Save").click()
         page.get_by_text("Failed: This user has no permissions to run the").wait_for()
         page.keyboard.press("Escape")
-        page.get_by_role("link", name="Operate").click()
+        go_to(page, "Operate")
         barred = page.get_by_role("button", name=f"Remove: {leader.id}: guest may not do this")
         barred.and_(page.locator("[aria-disabled=true]")).wait_for()
         page.get_by_role("button", name="Log out guest").click()
         log_in(page, "root", "pw")
         page.get_by_role("button", name=f"Remove: {leader.id}", exact=True).wait_for()
 
-        page.get_by_role("link", name="Data").click()
+        go_to(page, "Data")
         opened.kill()
         page.get_by_text(f"{opened.id} stopped responding").wait_for()
         enter(page, "SET key after")

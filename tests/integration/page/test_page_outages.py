@@ -8,7 +8,7 @@ import re
 import pytest
 
 from tests.support.chaos.hanging_disk import GatedDisk
-from tests.support.cluster.browser import headline, log_in
+from tests.support.cluster.browser import go_to, headline, log_in
 from tests.support.cluster.processes import PATIENT, SMALL_SEGMENTS, RealCluster, run_raftkv
 from tests.support.cluster.tmpfs import ballast, fill_disk, on_small_disks
 from tests.support.cluster.wire import ReplyError, Wire
@@ -26,10 +26,6 @@ GREEN = """() => {
     return [...document.querySelectorAll("body *")].filter(one => styles(one).some(isGreen))
         .map(one => one.outerHTML);
 }"""
-
-
-def go_to(page, view):
-    page.get_by_role("navigation").get_by_role("link", name=view, exact=True).click()
 
 
 def test_without_a_majority_the_login_works_and_the_page_explains(tmp_path, page):

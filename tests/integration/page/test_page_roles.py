@@ -3,7 +3,7 @@
 import pytest
 
 from raftkv.deploy.cluster_files import RoleCounts
-from tests.support.cluster.browser import headline
+from tests.support.cluster.browser import go_to, headline
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.stalls import STEADY, set_all
 
@@ -22,13 +22,13 @@ def test_the_page_of_a_witness_shows_the_roles_and_the_clusters_keys(tmp_path, p
         for text in ("can tolerate 1 more failure", "holds no data", "does not vote", "in 2 keys"):
             page.get_by_text(text).first.wait_for()
 
-        page.get_by_role("navigation").get_by_role("link", name="Data", exact=True).click()
+        go_to(page, "Data")
         page.get_by_text("greeting", exact=True).click()
         page.get_by_text("hello", exact=True).wait_for()
         set_all(cluster, {"greeting": b"changed"})
         page.get_by_text("changed", exact=True).first.wait_for()
 
-        page.get_by_role("navigation").get_by_role("link", name="Operate", exact=True).click()
+        go_to(page, "Operate")
         page.get_by_role("button", name="Snapshot: n4").wait_for()
         for absent in ("Make leader: n3", "Make leader: n4", "Promote: n3", "Promote: n4"):
             assert page.get_by_role("button", name=absent).count() == 0

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.support.cluster.browser import PHONE, log_in
+from tests.support.cluster.browser import PHONE, go_to, log_in
 from tests.support.cluster.fixtures import shared_cluster
 from tests.support.cluster.processes import PATIENT, ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
@@ -545,7 +545,7 @@ def test_results_appear_on_the_screen(page: Page, leader: ClusterNode, other: Wi
     assert page.get_by_text("not a valid float").evaluate(IS_ON_SCREEN)
     page.keyboard.press("Escape")
 
-    page.get_by_role("link", name="Operate").click()
+    go_to(page, "Operate")
     address = "{}:{}".format(*other.socket.getsockname())
     button(page, f"Disconnect: {address}").click()
     confirm(page, "Disconnect")

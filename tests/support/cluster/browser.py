@@ -47,6 +47,16 @@ def log_in(page: Page, user: str, password: str) -> None:
     page.get_by_role("main").get_by_role("button", name="Log in").click()
 
 
+def go_to(page: Page, view: str, *, by_keyboard: bool = False) -> None:
+    """Follow the link to a view, and wait until that view has replaced the previous one."""
+    link = page.get_by_role("navigation").get_by_role("link", name=view, exact=True)
+    if by_keyboard:
+        link.press("Enter")
+    else:
+        link.click()
+    link.and_(page.locator("[aria-current=page]")).wait_for()
+
+
 def check_every_view(page: Page, views: list[str]) -> None:
     """Check that each view passes axe in light and dark mode, and fits a phone screen."""
     script = modules_of_page() / "axe-core" / "axe.min.js"
@@ -55,7 +65,7 @@ def check_every_view(page: Page, views: list[str]) -> None:
     page.evaluate(script.read_text(encoding="utf-8"))
     found = []
     for view in views:
-        page.get_by_role("navigation").get_by_role("link", name=view, exact=True).click()
+        go_to(page, view)
         for scheme in ("light", "dark"):
             page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
             for problem in page.evaluate("axe.run().then(result => result.violations)"):

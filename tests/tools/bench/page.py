@@ -27,7 +27,7 @@ import aiohttp
 from playwright.sync_api import Page, sync_playwright
 
 from raftkv.config.schema import split_address
-from tests.support.cluster.browser import DESK, QUIET, headline
+from tests.support.cluster.browser import DESK, QUIET, go_to, headline
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.wire import Wire
 from tests.tools.bench.harness.usage import processor_s
@@ -118,7 +118,7 @@ def take_every_view(cluster: RealCluster, page: Page, directory: Path) -> None:
     def take(moment: str) -> None:
         page.wait_for_timeout(3000)
         for view in VIEWS:
-            page.get_by_role("navigation").get_by_role("link", name=view, exact=True).click()
+            go_to(page, view)
             page.wait_for_timeout(500)
             page.screenshot(path=directory / f"{moment}-{view.lower()}.png", full_page=True)
 
