@@ -62,12 +62,15 @@ LIVES = {
     "never started": ("d" * 7 * MINUTE, "GatewayDown"),
     "not ready for 80 s": (LONG_READY + "nnnnn" + "RRRR", "GatewayNotReady"),
     "never ready": ("n" * 5, "GatewayNotReady"),
+    "ready only for moments": (LONG_READY + "nnnR" * 6, "GatewayNotReady"),
+    "not ready, and some scrapes fail": (LONG_READY + "nnnd" * 6, "GatewayNotReady"),
     "crash loop between scrapes": (LONG_READY + "SSSS", "GatewayRestarts"),
     "crash loop that is never ready": (LONG_READY + "ds" * 4, "GatewayRestarts"),
     "SIGUSR2": (LONG_READY + "dnRR" * 6, None),
     "three restarts by systemd": (LONG_READY + "dsRR" * 3, None),
     "election or switch of a move": (LONG_READY + "nnRR" * 3, None),
     "new pod that pulls its image": ("    " + "d" * 4 * MINUTE + "nRRR", None),
+    "new pod that starts slowly": ("    " + "nnnRRRRR", None),
     # Prometheus keeps the last sample of a removed target for up to two more evaluations.
     "scaled away": (LONG_READY + "ddd" + " " * 6 * MINUTE, None),
 }
@@ -80,10 +83,15 @@ def test_only_an_outage_of_a_gateway_raises_an_alert(tmp_path, name):
     check_rules(tmp_path, RULES, series_of(life), check)
 
 
-def test_the_alert_for_a_dead_gateway_lasts_until_it_returns(tmp_path):
-    life = LONG_READY + "d" * 12 * MINUTE + "SRRR"
+@pytest.mark.parametrize(
+    ("state", "end", "after"),
+    [("d", "SRRR", 0), ("n", LONG_READY, 3), ("n", " " * 6 * MINUTE, 0)],
+    ids=["restarted", "ready again", "scaled away"],
+)
+def test_an_alert_lasts_until_the_outage_ends(tmp_path, state, end, after):
+    life = LONG_READY + state * 12 * MINUTE + end
     firing = 'sum(count_over_time(ALERTS{alertstate="firing"}[1h]))'
-    expected = [{"labels": "{}", "value": life.count("d") - 3}]
+    expected = [{"labels": "{}", "value": life.count(state) - 3 + after}]
     check = {"expr": firing, "eval_time": f"{15 * len(life)}s", "exp_samples": expected}
     check_rules(tmp_path, RULES, series_of(life), check)
 
