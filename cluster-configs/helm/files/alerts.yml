@@ -308,13 +308,15 @@ groups:
             {{ $labels.raftkv_cluster }} does not answer.
           runbook: docs/howto/monitor-gateways.md#raftkvgatewaydown
 
-      # One ready or failed scrape starts the 45 s again, so the last five minutes count too.
+      # One ready or failed scrape starts the 45 s again, so the last five minutes count too,
+      # if the gateway ran for most of them.
       - alert: RaftkvGatewayNotReady
         expr: |
           raftkv_gateway_ready == 0
           or (
             avg_over_time(raftkv_gateway_ready[5m]) < 0.5
             and min_over_time(raftkv_gateway_ready[59s]) == 0
+            and avg_over_time(up{job="raftkv-gateway"}[5m]) >= 0.5
             and up{job="raftkv-gateway"} and up{job="raftkv-gateway"} offset 5m
           )
         for: 45s

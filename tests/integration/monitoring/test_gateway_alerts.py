@@ -71,6 +71,7 @@ LIVES = {
     "election or switch of a move": (LONG_READY + "nnRR" * 3, None),
     "new pod that pulls its image": ("    " + "d" * 4 * MINUTE + "nRRR", None),
     "new pod that starts slowly": ("    " + "nnnRRRRR", None),
+    "new pod that pulls and starts slowly": ("    " + "d" * 18 + "nnnRRRRR", None),
     # Prometheus keeps the last sample of a removed target for up to two more evaluations.
     "scaled away": (LONG_READY + "ddd" + " " * 6 * MINUTE, None),
 }
