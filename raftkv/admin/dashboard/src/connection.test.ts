@@ -27,8 +27,8 @@ class FakeSocket {
     this.sent.push(JSON.parse(text));
   }
 
-  loginRequest(login: string, reason?: string) {
-    this.onmessage?.({ data: JSON.stringify({ login, reason }) });
+  loginRequest(login: string, reason?: string, cluster_id?: string) {
+    this.onmessage?.({ data: JSON.stringify({ login, reason, cluster_id }) });
   }
 
   say(changes = {}) {
@@ -72,6 +72,19 @@ afterEach(() => {
 });
 
 describe("the connection", () => {
+  it("sends its password to no node that has not joined the cluster", () => {
+    const credentials = { user: "ann", password: "secret" };
+    const connection = new Connection("a:1", false, events);
+    connection.identify(credentials);
+    connection.setAddresses(["b:1"]);
+    newest("a:1").loginRequest("needed", undefined, "ours");
+    newest("a:1").fail();
+    vi.advanceTimersByTime(1000);
+    newest("a:1").loginRequest("needed", undefined, "");
+    newest("b:1").loginRequest("needed", undefined, "ours");
+    expect([newest("a:1").sent, newest("b:1").sent]).toEqual([[], [credentials]]);
+  });
+
   it("goes on at the node that answers first, and leaves the others alone", () => {
     const connection = new Connection("n1:1", false, events);
     connection.setAddresses(["n1:1", "n2:1", "n3:1"]);

@@ -105,6 +105,13 @@ export class Connection {
   }
 
   private receive(socket: WebSocket, address: string, text: string): void {
+    const message = JSON.parse(text) as Message | LoginMessage;
+    // A node that has joined no cluster may be anybody's, so it must not get the password.
+    if ("login" in message && message.cluster_id === "" && !isOwnCluster("")) {
+      drop(socket);
+      this.closed(socket);
+      return;
+    }
     if (this.socket === null) {
       this.socket = socket;
       this.failures = 0;
@@ -113,7 +120,6 @@ export class Connection {
       this.events.moved(address);
     }
     this.resetLoss();
-    const message = JSON.parse(text) as Message | LoginMessage;
     const id = "login" in message ? message.cluster_id : message.nodes?.[message.node]?.cluster_id;
     if (id && !isOwnCluster(id)) {
       this.close();
