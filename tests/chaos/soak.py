@@ -3,15 +3,17 @@
 
     python tests/chaos/soak.py --duration 7200 --seed 1 --report soak-report
 
-Five users, each bound to a database, work through two resuming gateways, which reach the nodes
+Six users, each bound to a database, work through two resuming gateways, which reach the nodes
 over TLS. They run BullMQ's jobs, subscribers, transactions, JSON writes, searches and short
-connections. `backup follow` keeps an archive. Nodes are killed, stopped, frozen, silenced and
-wiped, and one gateway is restarted. The node n1, the other gateway and `follow` are never
-restarted, so that a leak in them adds up.
+connections. One user's clients compare every byte of their replies, and are slow, large, idle or
+departing. `backup follow` keeps an archive. Nodes are killed, stopped, frozen, silenced and wiped,
+and one gateway is restarted. The node n1, the other gateway and `follow` are never restarted, so
+that a leak in them adds up.
 
 No client may see an error, a wrong answer or a closed connection. Each job must run once, and each
 message must arrive once. The restored archive must equal the cluster. In a run of an hour or more,
-no process may keep growing. `gauges.html` in the report plots memory, descriptors and latency.
+no process may keep growing, in memory or in its processor time for the same work. `gauges.html`
+in the report plots these, descriptors and latency.
 
 Needs redis-py in PYTHON_OF_APPS, and BullMQ in NODE_MODULES_OF_TESTS.
 
@@ -34,7 +36,7 @@ from tests.support.chaos import leader_faults, network, verdict
 from tests.support.chaos.application import DefaultClients
 from tests.support.chaos.archiver import Archiver
 from tests.support.chaos.deliveries import by_publisher, flaws
-from tests.support.chaos.gauges import MEMORY, Gauges
+from tests.support.chaos.gauges import MEMORY, PROCESSOR, Gauges
 from tests.support.chaos.retries import ask_leader
 from tests.support.chaos.script import Script
 from tests.support.cluster.gateways import ClusterGateway
@@ -42,10 +44,14 @@ from tests.support.cluster.wire import Wire
 from tests.support.threads import Threads
 
 FAULTS = (*leader_faults.FAULTS, "transfer", "wipe", "gateway", "gateway in a failover")
-USERS = {"catalog": "db=0", "jobs": "db=1", "chat": "db=2 &chat:*", "bank": "db=3", "site": "db=4"}
+USERS = {
+    "catalog": "db=0", "jobs": "db=1", "chat": "db=2 &chat:*", "bank": "db=3", "site": "db=4",
+    "files": "db=5",
+}  # fmt: skip
 GATEWAYS = range(2)
-KINDS = ("transfer", "audit", "visit", "publish", "shop", "probe")
-SENDERS = ["jobs", *(f"{kind}-{gateway}" for kind in KINDS for gateway in GATEWAYS)]
+KINDS = ("transfer", "audit", "visit", "publish", "shop", "probe", "brisk", "departing", "quitting")
+BUSY = ["jobs", *(f"{kind}-{gateway}" for kind in KINDS for gateway in GATEWAYS)]
+SENDERS = BUSY + [f"{kind}-{gateway}" for kind in ("slow", "large", "idle") for gateway in GATEWAYS]
 SUBSCRIBERS = [f"subscriber-{gateway}-resp{number}" for gateway in GATEWAYS for number in (2, 3)]
 SEARCH = ("FT.AGGREGATE", "products", "*", "LOAD", 1, "@__key", "SORTBY", 1, "@__key", "MAX", 999)
 # In a shorter run, the bounded buffers of a node are still filling.
@@ -74,17 +80,25 @@ class Soak(contextlib.ExitStack):
             cluster, script.arguments.patience, url=self._gateways[0].app_url
         )
         addresses = " ".join(gateway.address for gateway in self._gateways)
-        self.clients.environment |= {"GATEWAYS": addresses, "PAUSE_MS": "100"}
+        self.clients.environment |= {"GATEWAYS": addresses, "PAUSE_MS": "200"}
         self.enter_context(self.clients).launch("tenants.py")
+        self.clients.launch("exact_bytes.py")
         self.clients.launch("steady_jobs.js")
         self.wait_for_clients()
+        self.leader_id = cluster.wait_for_leader().id
 
     def pids(self) -> dict[str, int]:
         processes = (*self.cluster.running, *self._gateways)
         return {one.id: one.pid for one in processes} | {"follow": self.archiver.process.pid}
 
+    def duty(self, name: str) -> str:
+        return f"{name} as leader" if name == self.leader_id else name
+
+    def steps(self) -> int:
+        return sum(len(self.clients.lines(name)) for name in SENDERS)
+
     def wait_for_clients(self) -> None:
-        self.clients.wait_for_progress([*SENDERS, *SUBSCRIBERS, "runs"])
+        self.clients.wait_for_progress([*BUSY, *SUBSCRIBERS, "runs"])
 
     def strike(self, fault: str) -> str:
         """Inject a fault, and wait until the cluster and the clients have recovered."""
@@ -160,12 +174,14 @@ def run(script: Script) -> str:
     with Soak() as soak:
         soak.start(script)
         cluster = soak.cluster
-        gauges = Gauges(soak.pids, {node.id: Path(node.data_dir) for node in cluster.nodes})
+        directories = {node.id: Path(node.data_dir) for node in cluster.nodes}
+        gauges = Gauges(soak.pids, directories, soak.steps, soak.duty)
         threads.works.append(partial(gauges.sample_until, threads.ended))
         with threads:
             for fault in leader_faults.schedule(script, FAULTS):
                 due_s = time.monotonic() + script.random.uniform(0.5, 1.5) * options.pause
                 done, faults = soak.strike(fault), faults + 1
+                soak.leader_id = cluster.wait_for_leader().id
                 script.say(f"{done}: {len(soak.clients.lines('errors'))} errors")
                 gauges.write_page(page, script.title, soak.waits_ms())
                 time.sleep(max(0.0, due_s - time.monotonic()))
@@ -178,8 +194,10 @@ def run(script: Script) -> str:
         builds = " and ".join({node.build() for node in cluster.nodes})
     is_long = options.duration >= GROWTH_S_MIN
     if is_long:
-        for name, early, late in gauges.medians(MEMORY):
-            script.say(f"{name}: {early:.0f} MiB in the second quarter, {late:.0f} MiB in the last")
+        for gauge in (MEMORY, PROCESSOR):
+            script.say(f"{gauge}, in the second quarter and in the last:")
+            for name, early, late in gauges.medians(gauge):
+                script.say(f"  {name}: {early:.0f}, {late:.0f}")
         assert not gauges.growth(), "; ".join(gauges.growth())
     return (
         f"{builds} build, {steps}; a write waited {waits_ms[len(waits_ms) // 2]:.1f} ms at the "

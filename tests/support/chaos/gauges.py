@@ -16,10 +16,17 @@ import psutil
 MIB = 1 << 20
 SAMPLE_S = 5.0
 MEMORY, DESCRIPTORS, THREADS, DISK = "memory, MiB", "descriptors", "threads", "data on disk, MiB"
-# A gauge may grow by a twentieth, plus this much. The log is deleted in segments of 16 MiB.
-_ALLOWANCES = {MEMORY: 4, DESCRIPTORS: 4, THREADS: 2, DISK: 16}
+PROCESSOR = "processor time for a client's step, us"
+# A gauge may grow by this factor, plus this much. The log is deleted in segments of 16 MiB, and
+# processor time varies with the machine's other work.
+_ALLOWANCES = {
+    MEMORY: (1.05, 4), DESCRIPTORS: (1.05, 4), THREADS: (1.05, 2), DISK: (1.05, 16),
+    PROCESSOR: (1.2, 0),
+}  # fmt: skip
+# Fewer samples have no meaningful medians. A node may have led only briefly.
+_SAMPLES_MIN = 100
 _WAITS_WINDOW_S = 30
-_COLORS = ("#3b7dd8", "#d8423b", "#2f9e55", "#d88a3b", "#8a4fd0", "#555")
+_COLORS = ("#3b7dd8", "#d8423b", "#2f9e55", "#d88a3b", "#8a4fd0", "#555", "#2aa", "#c6a", "#990")
 _WIDTH_PX, _HEIGHT_PX, _LEFT_PX = 900, 160, 60
 
 # Pairs of a monotonic time in seconds and a value.
@@ -32,24 +39,44 @@ class Gauges:
     Args:
         pids: Returns the id of each running process, by name.
         directories: The data directories, by the name of their process.
+        steps: Returns how many steps the clients have completed.
+        duty: Returns the name under which the processor time of a process counts at present,
+            because a leader has more work than a follower.
 
     Attributes:
         series: By gauge, the samples of each process.
     """
 
     def __init__(
-        self, pids: Callable[[], Mapping[str, int]], directories: Mapping[str, Path]
+        self,
+        pids: Callable[[], Mapping[str, int]],
+        directories: Mapping[str, Path],
+        steps: Callable[[], int] = int,
+        duty: Callable[[str], str] = str,
     ) -> None:
-        self._pids, self._directories = pids, directories
+        self._pids, self._directories, self._steps, self._duty = pids, directories, steps, duty
+        # By process id, the processor time and the clients' steps at the last sample.
+        self._used: dict[int, tuple[float, int]] = {}
         self.series: dict[str, dict[str, Series]] = defaultdict(lambda: defaultdict(list))
 
     def sample_until(self, ended: threading.Event) -> None:
         while not ended.wait(SAMPLE_S):
-            for name, pid in self._pids().items():
-                # A fault may end the process, and a snapshot may delete files.
-                with contextlib.suppress(psutil.Error, FileNotFoundError):
-                    for gauge, value in self._read(name, psutil.Process(pid)):
-                        self.series[gauge][name].append((time.monotonic(), value))
+            self.sample()
+
+    def sample(self) -> None:
+        steps, now_s = self._steps(), time.monotonic()
+        for name, pid in self._pids().items():
+            # A fault may end the process, and a snapshot may delete files.
+            with contextlib.suppress(psutil.Error, FileNotFoundError):
+                process = psutil.Process(pid)
+                used_s = sum(process.cpu_times()[:2])
+                before_s, steps_before = self._used.get(pid, (used_s, steps))
+                self._used[pid] = used_s, steps
+                if steps > steps_before:
+                    cost_us = (used_s - before_s) / (steps - steps_before) * 1e6
+                    self.series[PROCESSOR][self._duty(name)].append((now_s, cost_us))
+                for gauge, value in self._read(name, process):
+                    self.series[gauge][name].append((now_s, value))
 
     def _read(self, name: str, process: psutil.Process) -> Iterator[tuple[str, float]]:
         # Without mapped files, which the kernel may drop from memory at any time.
@@ -66,6 +93,8 @@ class Gauges:
         The first quarter does not count, because bounded buffers fill during that time.
         """
         for name, samples in self.series[gauge].items():
+            if len(samples) < _SAMPLES_MIN:
+                continue
             values, quarter = [value for _, value in samples], len(samples) // 4
             early, late = values[quarter : 2 * quarter], values[-quarter:]
             yield name, statistics.median(early), statistics.median(late)
@@ -74,9 +103,9 @@ class Gauges:
         """Describe each gauge that has kept growing."""
         return [
             f"{name}: {gauge} grew from {early:.0f} to {late:.0f}"
-            for gauge, allowance in _ALLOWANCES.items()
+            for gauge, (factor, allowance) in _ALLOWANCES.items()
             for name, early, late in self.medians(gauge)
-            if late > 1.05 * early + allowance
+            if late > factor * early + allowance
         ]
 
     def write_page(self, path: Path, title: str, waits_ms: Iterable[tuple[float, float]]) -> None:

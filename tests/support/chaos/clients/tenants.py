@@ -25,7 +25,7 @@ DICE = random.Random()
 # Larger than a log entry, so that it is replicated in chunks.
 UPLOAD_BYTES = 1_500_000
 # So that the nodes' buffer of recent messages is full within a quarter of an hour.
-MESSAGE_BYTES = 2500
+MESSAGE_BYTES = 5000
 PUBLISH = "return redis.call('PUBLISH', 'chat:room', ARGV[1])"
 # For each gateway, the transfers that have been acknowledged.
 transfers = [0] * len(GATEWAYS)
