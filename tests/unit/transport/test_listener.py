@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.deploy.ca import write_certificates
+from raftkv.resp.busy_probe import BUSY_PROBE
 from raftkv.transport.fd_limit import Port
 from raftkv.transport.listener import HANDSHAKES_MAX, SocketListener
 from tests.support.fakes import FakeObserver
@@ -206,6 +207,16 @@ async def test_plaintext_clients_are_refused_and_logged_once_unless_allowed(cert
             reasons = [fields["reason"] for _, fields in observer.events]
             expected = [] if allows_plain else ["this port requires TLS"]
             assert reasons == expected
+
+
+async def test_the_probe_for_a_busy_node_is_refused_without_a_warning(certificates: Path):
+    async with encrypted(certificates) as (listener, port, observer):
+        peer = await RawPeer.connect(port)
+        peer.writer.write(BUSY_PROBE)
+        with contextlib.suppress(ConnectionError):
+            assert await peer.reader.read() == b""
+        assert not observer.events
+        assert listener.handshakes_failed_count == 0
 
 
 async def test_clients_that_gave_up_waiting_cost_no_handshake(certificates: Path) -> None:
