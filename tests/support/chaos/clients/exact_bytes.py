@@ -8,6 +8,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import socket
 import struct
 import threading
@@ -20,6 +21,8 @@ DICE = random.Random()
 PATIENCE_S = 90
 OK, QUEUED = b"+OK\r\n", b"+QUEUED\r\n"
 WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
+# During a fault, the gateway refuses a pop whose worker has ended its input.
+DISMISSAL = rb"(-(UNKNOWN|NOTAPPLIED) the gateway closes the connection\r\n)?"
 SWAP = "return redis.call('SET', KEYS[1], ARGV[1], 'GET')"
 
 
@@ -239,8 +242,8 @@ def quitting(gateway):
             received = b""
             with contextlib.suppress(ConnectionResetError):
                 received = worker.read_through()
-        assert received in (job, b""), f"job {number}: {received!r}"
-        if not received:
+        if received != job:
+            assert re.fullmatch(DISMISSAL, received), f"job {number}: {received!r}"
             producer.exchange([(request("BLPOP", key, PATIENCE_S - 10), job)])
         producer.exchange([(request("LLEN", key), integer(0))])
 
