@@ -152,9 +152,6 @@ DECISIONS_HEAD = """\
 Each record covers one decision that would be expensive to reverse: its reasons, its price and the
 rejected alternatives. All are in force; a superseded one is deleted. Write a new record only for a
 format or a guarantee; other reasons belong in the module's docstring.
-
-The decisions about [JSON documents](../internals/json.md) and [search](../internals/search.md)
-have no records, and stand on those two pages.
 """
 DECISION_SUBJECTS = (
     "Consensus", "Time", "Storage", "Store", "Server", "Security", "Performance",
