@@ -13,7 +13,7 @@ That assumption fails if the new values have other sizes than the deleted ones. 
 grows into its reserve. The further it grows, the less the estimate trusts the third size.
 
 Search indexes are not part of the dataset, but are expected to grow in proportion to it.
-docs/concepts/capacity.md has a picture of the limits.
+docs/internals/memory.md has a picture of the limits.
 """
 
 from __future__ import annotations
