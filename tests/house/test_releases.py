@@ -25,10 +25,9 @@ def test_every_earlier_release_names_its_commit():
 
 
 def test_every_release_in_the_changelog_is_recorded():
-    changelog = (ROOT / "docs" / "changelog.md").read_text(encoding="utf-8")
-    newest = re.findall(r"^## ([\d.]+)$", changelog, re.MULTILINE)
-    earlier = re.findall(r"\]\(releases/([\d.]+)\.md\)", changelog)
-    assert newest + earlier == [*reversed(RELEASES)], ADVICE
+    pages = [ROOT / "docs" / name for name in ("changelog.md", "releases.md")]
+    text = "".join(page.read_text(encoding="utf-8") for page in pages)
+    assert re.findall(r"^## ([\d.]+)$", text, re.MULTILINE) == [*reversed(RELEASES)], ADVICE
 
 
 @pytest.mark.parametrize("version", RELEASES)

@@ -147,7 +147,7 @@ def assert_equal_states(hosts, web):
 def test_a_deployment_of_0_7_0_on_an_older_python_is_upgraded_under_load(tmp_path):
     _, install, init, start, pin, *_ = released_blocks("", "deploy.md")
     send_backup, _ = released_blocks("Back up", "back-up.md", directory="runbooks")
-    upgrade, go_back, units = blocks("", page="upgrade.md")
+    upgrade, units, go_back = blocks("", page="upgrade.md")
     with Hosts(nodes=3, others=("web", "vault")) as hosts:
         admin, (r1, *_), (web, vault) = hosts.admin, hosts.nodes, hosts.others
         wheels = build_old_wheels(RELEASES["0.7.0"].commit, tmp_path)
