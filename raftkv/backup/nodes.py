@@ -43,7 +43,7 @@ _BLOCKED: Final = re.compile(rb"\nrun_id:(\w+).*\nblocked_clients:(\d+)", re.DOT
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True):
-    """The reply to `RAFT BACKUP BEGIN`; docs/reference/backups.md describes the fields."""
+    """The reply to `RAFT BACKUP BEGIN`; see docs/internals/formats/backups.md."""
 
     node: bytes
     version: bytes
@@ -63,7 +63,7 @@ class Offer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogReply(msgspec.Struct, frozen=True, kw_only=True):
-    """The reply to `RAFT BACKUP LOG`; docs/reference/backups.md describes the fields."""
+    """The reply to `RAFT BACKUP LOG`; see docs/internals/formats/backups.md."""
 
     cluster_id: bytes
     first_index: int
