@@ -133,7 +133,7 @@ def test_nodes_started_from_the_shipped_configs_answer_as_shown(tmp_path: Path) 
         check_console(heading, tmp_path, base)
 
 
-PAGES = ("README.md", "docs/howto/connect-clients.md")
+PAGES = ("README.md", "docs/reference/gateway.md")
 
 
 def examples(language: str) -> list[str]:

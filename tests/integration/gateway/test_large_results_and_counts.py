@@ -1,13 +1,12 @@
 """Large results, settings and counts of subscribers through a failover, also with release 0.7.0."""
 
 import contextlib
-import re
 
 import pytest
 
 from tests.support.cases import long
 from tests.support.cluster.gateways import ClusterGateway
-from tests.support.cluster.one_url import PAGE
+from tests.support.cluster.one_url import user_commands
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.wire import Wire, encode
 from tests.support.programs import require_release
@@ -29,7 +28,7 @@ def cluster_of(tmp_path, old):
                 node.environment = {"PYTHONPATH": str(source)}
         cluster.start()
         cluster.make_leader(leader := cluster["n1"])
-        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+        for line in user_commands():
             cluster.wait_until(lambda line=line: leader.call(*line.split()) == b"OK", line)
         cluster.wait_until(lambda: b"yes" in leader.call("CONFIG", "GET", "durable-pubsub"), "it")
         yield cluster, source if "gateway" in old else None

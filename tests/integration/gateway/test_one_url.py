@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import pytest
 import redis
 
 from raftkv.contrib.redis import Redis
-from tests.support.cluster.one_url import Manual, with_contrib
+from tests.support.cluster.one_url import PAGE, Manual, with_contrib
 from tests.support.cluster.processes import WAIT_S
 from tests.support.programs import require_tool
 from tests.support.repo import ROOT
@@ -94,6 +95,25 @@ def test_applications_keep_working_and_lose_no_job(python_of_apps, manual, way, 
     assert any("hits=0" not in node.info("caches")["cache0"] for node in alive)
     if way == "resuming":
         assert "Connection to broker lost" not in manual.log("celery worker")
+
+
+@pytest.mark.parametrize("results", ["common", pytest.param("prefixed", marks=pytest.mark.long)])
+def test_celery_needs_only_the_channels_of_the_guide(python_of_apps, manual, results):
+    python, _ = python_of_apps
+    rules, tasks = manual.block("ACL SETUSER shop"), manual.block("# tasks.py")
+    if results == "prefixed":
+        rules = re.sub(r"&celery-task\S*", "&shop:*", rules)
+        (option,) = re.findall(r"`(result_backend_transport_options=.*?)`", PAGE.read_text())
+        tasks += f"app.conf.update({option})\n"
+    manual.send(rules.splitlines())
+    manual.start_resuming_gateway()
+    url = manual.resuming_url.replace("app:APP_", "shop:SHOP_") + "/10"
+    manual.environment |= {"REDIS_URL": url, "PATH": f"{Path(python).parent}:{os.environ['PATH']}"}
+    (manual.directory / "tasks.py").write_text(tasks)
+    manual.run("worker", manual.block("celery --app"))
+    client = manual.run("client", f"{python} {ROOT / 'tests/support/cluster/celery_channels.py'}")
+    assert client.wait(2 * WAIT_S) == 0, manual.log("client") + manual.log("worker")
+    assert [node.call("ACL", "LOG") for node in manual.cluster.nodes] == [[], [], []]
 
 
 def check_that_writes_survive(manual, url):

@@ -1,7 +1,6 @@
 """Resuming gateways and nodes of 0.7.0 and of this tree in every pairing, and older ones."""
 
 import contextlib
-import re
 import signal
 
 import pytest
@@ -10,7 +9,7 @@ from redis.cache import CacheConfig
 
 from raftkv.gateway import handover
 from tests.support.cluster.gateways import ClusterGateway
-from tests.support.cluster.one_url import PAGE
+from tests.support.cluster.one_url import user_commands
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster
 from tests.support.cluster.wire import Wire, call, encode
@@ -73,7 +72,7 @@ def test_both_gateways_serve_their_clients_through_a_failover(tmp_path, nodes):
         cluster.start()
         leader = cluster["n1"]
         cluster.make_leader(leader)
-        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+        for line in user_commands():
             cluster.wait_until(lambda line=line: leader.call(*line.split()) == b"OK", line)
         cluster.wait_until(lambda: b"yes" in leader.call("CONFIG", "GET", "durable-pubsub"), "it")
         gateways = [

@@ -16,7 +16,7 @@ from tests.support.free_ports import free_port
 from tests.support.repo import ROOT
 
 PAGE = ROOT / "docs" / "howto" / "one-url.md"
-PAGES = (PAGE, PAGE.with_name("connect-clients.md"), ROOT / "docs/reference/compatibility.md")
+PAGES = (PAGE, ROOT / "docs/reference/gateway.md", ROOT / "docs/reference/compatibility.md")
 
 
 def code_block(start: str, *pages: Path) -> str:
@@ -25,6 +25,11 @@ def code_block(start: str, *pages: Path) -> str:
     blocks = re.findall(r"^```\w*\n(.*?)^```$", source, re.DOTALL | re.MULTILINE)
     (text,) = (one for one in blocks if one.startswith(start))
     return text
+
+
+def user_commands() -> list[str]:
+    """Return the commands that create the users `app` and `gateway`."""
+    return code_block("ACL SETUSER app").splitlines()
 
 
 def with_contrib(block: str) -> str:
@@ -59,8 +64,7 @@ class Manual:
             password.write_text("GATEWAY_PASSWORD\n")
             password.chmod(0o600)
             self.cluster.start_upgraded()
-            for line in self.block("ACL SETUSER").splitlines():
-                self.cluster.wait_until(lambda line=line: self._is_ok(line), line)
+            self.send(user_commands())
             # A node's first check of a password may outlast a client's timeout on a busy machine.
             for node in self.cluster.nodes:
                 for user in ("app", "gateway"):
@@ -70,6 +74,10 @@ class Manual:
 
     def __exit__(self, *_):
         self._stack.close()
+
+    def send(self, commands):
+        for line in commands:
+            self.cluster.wait_until(lambda line=line: self._is_ok(line), line)
 
     def _is_ok(self, line):
         with Wire(self.cluster.wait_for_leader().client) as wire:

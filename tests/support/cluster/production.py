@@ -30,7 +30,7 @@ from pathlib import Path
 
 from tests.support.chaos.network import PacketLinks, node_address
 from tests.support.cluster.gateways import mode_options
-from tests.support.cluster.one_url import PAGE
+from tests.support.cluster.one_url import user_commands
 from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
 from tests.support.cluster.wire import Access, Endpoint
 from tests.support.free_ports import claim_ports, free_port
@@ -196,7 +196,7 @@ class ProductionCluster(RealCluster):
             self._has_users = True
 
     def _add_users(self) -> None:
-        for line in re.findall(r"^ACL SETUSER .*", PAGE.read_text(), re.MULTILINE):
+        for line in user_commands():
             self._set_user(line)
         self.wait_until_converged()
 

@@ -1,7 +1,7 @@
 """One interface for redis-py, valkey-py and coredis: connect, use each data type, count.
 
 Each library runs in plain, cluster and Sentinel mode, with the settings of
-docs/howto/connect-clients.md. Library retries are off, so one call is one request and the counter
+docs/reference/gateway.md. Library retries are off, so one call is one request and the counter
 shows whether it was applied. One coroutine drives synchronous and asynchronous clients alike.
 
 As a program, it uses each data type and then counts until standard input ends:
