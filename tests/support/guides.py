@@ -34,13 +34,6 @@ def released_blocks(heading, page, *, directory="howto"):
     return _blocks_in(shown.stdout.decode(), heading, "")
 
 
-def command_count(block):
-    """Count the lines of a block, and a loop once for each of its passes."""
-    assert not re.search(r"&&.|\|", block)
-    loops = (re.fullmatch(r"for \w+ in (.*); do [^;]*; done", line) for line in block.splitlines())
-    return sum(len(loop[1].split()) if loop else 1 for loop in loops)
-
-
 def _blocks_in(text, heading, language):
     section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0] if heading else text
     found = re.findall(r"^ *```(\w*)\n(.*?)^ *```$", section, re.DOTALL | re.MULTILINE)

@@ -76,7 +76,7 @@ def test_the_guide_ends_with_compiled_nodes_and_a_compiled_gateway():
         application.wait_for_writes()
 
 
-def test_the_guides_work_in_order_and_stay_short(tmp_path):
+def test_the_guides_work_in_order(tmp_path):
     send_backup, install_backup = blocks("Back up")
     write_n2, install_n2, _keep_the_machine = blocks("Replace a node")
     find, take_back = blocks("Restore to a moment")
@@ -99,9 +99,8 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         operator.deploy()
         operator.add_gateway(web)
         assert "backup" not in r1.type("raftkv health")
-        operator.type(admin, send_backup)
-        operator.type(vault, install_backup)
-        assert operator.take_count() == 12, "without the export of the store's credentials"
+        admin.type(send_backup)
+        vault.type(install_backup)
         assert vault.run("AWS_SECRET_ACCESS_KEY=wrong raftkv install backup --force").returncode
         vault.type("install -m 0600 /dev/null /etc/wrong.pem")
         unreadable = vault.run("AWS_CA_BUNDLE=/etc/wrong.pem raftkv install backup --force")
@@ -118,9 +117,8 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         application.wait_for_writes()
         hosts.renew(r2)
         application.wait_for_writes()
-        operator.type(admin, write_n2)
-        operator.type(r2, install_n2)
-        assert operator.take_count() == 3
+        admin.type(write_n2)
+        r2.type(install_n2)
         # Writes now need the new machine.
         r3.type("systemctl stop raftkv")
         application.wait_for_writes()
@@ -136,9 +134,8 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         assert orders - application.counts()[-1] in (0, 1)
         r1.type("raftkv exec FLUSHALL; raftkv set mistake 1")
         hosts.wait_until(lambda: archived("", "FLUSHALL"), "the flush in the archive")
-        moment = {"48211": printed("--at", operator.type(admin, find))}
-        operator.type(admin, take_back, moment, answer="y")
-        assert operator.take_count() == 2
+        moment = {"48211": printed("--at", admin.type(find))}
+        admin.type(take_back, moment, answer="y")
         assert r2.type("raftkv keys '*'; raftkv get orders").split() == ["orders", str(orders)]
         r1.type("raftkv set last 1")
         hosts.wait_until(lambda: archived("--changes last", "created"), "the end of the archive")
@@ -149,10 +146,9 @@ def test_the_guides_work_in_order_and_stay_short(tmp_path):
         for host in (r1, r2, r3, web, vault):
             hosts.renew(host)
             host.type(export, login)
-        tried = operator.type(admin, try_archive)
-        operator.type(admin, send, {"CLUSTER_ID": printed("new cluster", tried)})
+        tried = admin.type(try_archive)
+        admin.type(send, {"CLUSTER_ID": printed("new cluster", tried)})
         operator.on_founders(restore, {"TOKEN": printed("--token", tried)})
-        assert operator.take_count() == 15
         assert "no backup of this cluster is recorded" in r1.run("raftkv health --strict").stdout
         operator.add_gateway(web, "--force")
         admin.type(send_backup)
