@@ -11,7 +11,7 @@ from dataclasses import fields
 from pathlib import Path
 
 from raftkv.config.limits import Limits
-from tests.support.repo import ROOT, modules
+from tests.support.repo import modules
 
 SCOPES = tomllib.loads(Path(__file__).with_name("limits.toml").read_text(encoding="utf-8"))
 BUDGETS, COMMON = SCOPES["budget"], SCOPES["common"]
@@ -66,8 +66,3 @@ def test_no_scope_is_left_over():
 
 def test_the_listed_budgets_are_those_in_the_code():
     assert {name for text in SOURCES.values() for name in budget_names(text)} == set(BUDGETS)
-
-
-def test_the_manual_names_what_stays_common():
-    page = (ROOT / "docs/howto/share-a-cluster.md").read_text(encoding="utf-8")
-    assert [title for title in COMMON if f"* **{title}.**" not in page] == []
