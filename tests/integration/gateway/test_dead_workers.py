@@ -34,13 +34,6 @@ for _ in range({WORKERS}):
 """
 
 
-class TwoMachines(ProductionCluster):
-    """Only n1 runs a node; the machine of n2 is free for workers."""
-
-    needs_links = True
-    spare_machines = 1
-
-
 @contextlib.contextmanager
 def workers(url, results, inside=()):
     with subprocess.Popen([*inside, sys.executable, "-c", PROGRAM, url, results]) as process:
@@ -65,7 +58,7 @@ def test_later_jobs_reach_living_workers_and_the_machine_may_return(tmp_path, ca
     # Without its default timeout, a worker does not reconnect: the gateway must resume it.
     query = "?socket_timeout=600" if "patient" in case else ""
     with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(TwoMachines(tmp_path, size=1))
+        cluster = stack.enter_context(ProductionCluster(tmp_path, size=1, spare_machines=1))
         cluster.start()
         inside = cluster.links.inside(2)
         near = stack.enter_context(ClusterGateway(cluster))

@@ -107,6 +107,10 @@ def asks_for_profile(options: argparse.Namespace) -> bool:
 class ProductionCluster(RealCluster):
     """A cluster on the production profile; the first `start` also creates the users.
 
+    Args:
+        spare_machines: Machines without a node, for clients and gateways. They are numbered after
+            the nodes, and put the cluster on the private network.
+
     Attributes:
         files: What `init` wrote, such as `profile.toml` and `ca.pem`.
         app: The login of applications.
@@ -115,12 +119,11 @@ class ProductionCluster(RealCluster):
 
     node_class = ClusterNode
     needs_links = False
-    spare_machines = 0
     resume_options: Sequence[str] = ()
 
     def __init__(
         self, directory: Path, profile: Profile = UNSHAPED, *, size: int = 3,
-        overrides: Sequence[str] = (), durable_pubsub: bool = True,
+        overrides: Sequence[str] = (), durable_pubsub: bool = True, spare_machines: int = 0,
     ) -> None:  # fmt: skip
         self.directory = directory
         self.profile = profile
@@ -137,10 +140,10 @@ class ProductionCluster(RealCluster):
             latest = [release.commit for release in RELEASES.values() if release.commit][-1]
             check_out(latest, directory / "released")
         self._stack = contextlib.ExitStack()
-        self._is_private = self.needs_links or profile.is_shaped
+        self._is_private = self.needs_links or profile.is_shaped or spare_machines > 0
         numbers = range(1, size + 1)
         if self._is_private:
-            self.links = PacketLinks(size + self.spare_machines, directory)
+            self.links = PacketLinks(size + spare_machines, directory)
             self._stack.callback(self.links.close)
             self.links.set_baseline(round_trip_ms=profile.delay_ms, mbit=profile.mbit)
         hosts = [node_address(n) if self._is_private else f"127.0.0.{n + 1}" for n in numbers]

@@ -189,11 +189,6 @@ def restarts(cluster: ProductionCluster, options: argparse.Namespace) -> Iterato
     yield Sample("start from a current snapshot", rolling.snapshot_load_s(cluster.followers()[0]))
 
 
-class ClusterWithSpareMachine(ProductionCluster):
-    needs_links = True
-    spare_machines = 1
-
-
 def transfers(cluster: ProductionCluster, options: argparse.Namespace) -> Iterator[Sample]:
     links, far, size = cluster.links, 2, options.transfer_mib
     links.use_jumbo_frames()
@@ -229,7 +224,7 @@ def _cluster_for(part: str, directory: Path, profile: Profile) -> ProductionClus
         # Replicating and syncing such a value takes several times as long as its transfer.
         settings = ("durability.sync=never", f"limits.snapshot_log_bytes={1 << 30}")
         unshaped = Profile(source=profile.source)
-        return ClusterWithSpareMachine(directory, unshaped, size=1, overrides=settings)
+        return ProductionCluster(directory, unshaped, size=1, overrides=settings, spare_machines=1)
     return ProductionCluster(directory, profile)
 
 
