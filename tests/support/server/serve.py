@@ -12,6 +12,7 @@ import asyncio
 import os
 import signal
 from collections.abc import Sequence
+from typing import Any
 
 import uvloop
 
@@ -19,7 +20,7 @@ from raftkv.config.schema import WritesConfig
 from raftkv.kv.catalog.opcodes import Command, Opcode
 from raftkv.seams import Completion
 from raftkv.server.listener import ClientListener
-from raftkv.types import Configuration
+from raftkv.types import Configuration, Member
 from tests.support.fakes import FakeObserver, RunningClock
 from tests.support.server.fake_replica import (
     FakeNetwork,
@@ -33,7 +34,9 @@ from tests.support.server.fake_replica import (
 class PlainReplica(FakeReplica):
     """Supports only SET and GET on a dict; gives an upper bound for throughput."""
 
-    values: dict[bytes, bytes]
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.values: dict[bytes, bytes] = {}
 
     def answer_proposed(self) -> None:
         proposed, self.proposed = self.proposed, []
@@ -65,34 +68,41 @@ class PlainReplica(FakeReplica):
         return results
 
 
-async def serve(arguments: argparse.Namespace) -> None:
-    shared = SharedStore(RunningClock())
-    everyone = members(arguments.ports)
+async def start_servers(
+    shared: SharedStore, everyone: tuple[Member, ...], kind: type[FakeReplica] = FakeReplica,
+    **options: Any,
+) -> tuple[dict[str, FakeReplica], dict[str, ClientListener]]:  # fmt: skip
+    """Start a server for each member, without a leader; the options are those of `config_for`."""
     routes: dict = {}
-    listeners = []
-    replicas = []
+    replicas, listeners = {}, {}
     for member in everyone:
-        kind = PlainReplica if arguments.plain else FakeReplica
         replica = kind(shared, Configuration("c" * 32, everyone), member.id, automatic=True)
-        if isinstance(replica, PlainReplica):
-            replica.values = {}
-        routing = WritesConfig(on_follower="proxy" if arguments.proxy else "redirect")
-        config = config_for(member, everyone, writes=routing)
+        config = config_for(member, everyone, **options)
         listener = ClientListener(
             replica, FakeNetwork(member.id, routes), config, shared.clock, FakeObserver()
         )
         routes[member.id] = listener.received
-        listeners.append(listener)
-        replicas.append(replica)
+        replicas[member.id], listeners[member.id] = replica, listener
         await listener.start()
-    for replica in replicas:
+    return replicas, listeners
+
+
+async def serve(arguments: argparse.Namespace) -> None:
+    everyone = members(arguments.ports)
+    replicas, listeners = await start_servers(
+        SharedStore(RunningClock()),
+        everyone,
+        PlainReplica if arguments.plain else FakeReplica,
+        writes=WritesConfig(on_follower="proxy" if arguments.proxy else "redirect"),
+    )
+    for replica in replicas.values():
         replica.lead(everyone[0].id)
     print("ready", os.getpid(), flush=True)
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     await stop.wait()
-    for listener in listeners:
+    for listener in listeners.values():
         await listener.drain(1.0)
 
 

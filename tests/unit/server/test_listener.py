@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 import redis
 import redis.asyncio
+import uvloop
 from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, LoadBalancingStrategy, RedisCluster
 from redis.retry import Retry
@@ -27,17 +28,16 @@ from raftkv import Client
 from raftkv.config.schema import Limits, TimingConfig, WritesConfig
 from raftkv.server.diagnostics.process_memory import resident_bytes
 from raftkv.server.listener import ClientListener
-from raftkv.types import Configuration, NodeId
+from raftkv.types import NodeId
 from tests.support.cluster.wire import Wire, encode
 from tests.support.fakes import FakeObserver, RunningClock
 from tests.support.free_ports import free_port
 from tests.support.server.fake_replica import (
     FakeNetwork,
-    FakeReplica,
     SharedStore,
-    config_for,
     members,
 )
+from tests.support.server.serve import start_servers
 from tests.support.waiting import wait_until
 
 WAIT_S = 10.0
@@ -51,36 +51,15 @@ class LiveCluster:
     """Three servers in one thread; `on_loop` runs a function in that thread."""
 
     def __init__(self, host: str = "127.0.0.1", **options: Any) -> None:
-        self.options = options
-        self.host = host
         self.ports = free_ports(3)
-        self.loop = new_event_loop()
+        self.loop = uvloop.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
         self.shared = SharedStore(RunningClock())
-        self.listeners: dict[str, ClientListener] = {}
-        self.replicas: dict[str, FakeReplica] = {}
-        asyncio.run_coroutine_threadsafe(self._start(), self.loop).result(WAIT_S)
+        starting = start_servers(self.shared, members(self.ports, host), **options)
+        started = asyncio.run_coroutine_threadsafe(starting, self.loop)
+        self.replicas, self.listeners = started.result(WAIT_S)
         self.lead("n1")
-
-    async def _start(self) -> None:
-        everyone = members(self.ports, self.host)
-        routes: dict[NodeId, Callable[..., None]] = {}
-        for member in everyone:
-            replica = FakeReplica(
-                self.shared, Configuration("c" * 32, everyone), member.id, automatic=True
-            )
-            listener = ClientListener(
-                replica,
-                FakeNetwork(member.id, routes),
-                config_for(member, everyone, **self.options),
-                self.shared.clock,
-                FakeObserver(),
-            )
-            routes[member.id] = listener.received
-            self.listeners[member.id] = listener
-            self.replicas[member.id] = replica
-            await listener.start()
 
     def on_loop(self, call: Callable[[], Any]) -> Any:
         async def run() -> Any:
@@ -105,14 +84,6 @@ class LiveCluster:
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join(WAIT_S)
         self.loop.close()
-
-
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.new_event_loop()
-    return uvloop.new_event_loop()
 
 
 @contextlib.contextmanager
