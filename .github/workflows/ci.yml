@@ -14,7 +14,7 @@ jobs:
       matrix:
         step: [static, user, sdist, properties, slow, compiled, readme]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0  # the upgrade tests check out earlier releases
       - uses: ./.github/actions/step
@@ -24,8 +24,8 @@ jobs:
     runs-on: macos-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: python3 -m venv .venv && .venv/bin/pip install -c tests/constraints.txt '.[test]' && .venv/bin/python -m pytest

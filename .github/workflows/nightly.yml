@@ -13,7 +13,7 @@ jobs:
       matrix:
         step: [long]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - uses: ./.github/actions/step
