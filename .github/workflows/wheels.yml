@@ -21,9 +21,7 @@ jobs:
         with:
           python-version: "3.15"
       - run: python -m pip install cibuildwheel==4.4.0
-      # The tests give each node its own address, and macOS has only 127.0.0.1.
-      - if: runner.os == 'macOS'
-        run: for n in 2 3 4 5 6; do sudo ifconfig lo0 alias "127.0.0.$n" up; done
+      - uses: ./.github/actions/loopback
       # Its settings, and the test of each wheel, are in pyproject.toml.
       - run: python -m cibuildwheel --output-dir dist
         env:

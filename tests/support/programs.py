@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +16,7 @@ from typing import NoReturn
 
 import pytest
 
+from tests.support.loopback import loopback_address
 from tests.support.releases import RELEASES, check_out
 from tests.support.repo import ROOT
 
@@ -76,6 +78,16 @@ def _require_server(variable: str) -> str:
         pytest.skip(MISSING_SERVERS[variable])
     assert shutil.which(path), f"{variable} must name a program, not {path!r}"
     return path
+
+
+def require_loopback_address(number: int) -> str:
+    """Return `loopback_address(number)`, or skip the test if this system lacks that address."""
+    address = loopback_address(number)
+    try:
+        socket.create_server((address, 0)).close()
+    except OSError:
+        pytest.skip(f'{address} needs an alias; see "Loopback addresses" in docs/contributing.md')
+    return address
 
 
 def require_commit(commit: str) -> None:

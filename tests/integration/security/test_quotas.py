@@ -15,6 +15,7 @@ import pytest
 from tests.support.cluster.processes import ClusterNode, RealCluster
 from tests.support.cluster.stalls import STEADY
 from tests.support.cluster.wire import Wire, split_address
+from tests.support.programs import require_loopback_address
 from tests.support.threads import Threads
 
 RATE = 200
@@ -77,12 +78,13 @@ def test_one_greedy_user_is_refused_and_the_others_go_on(tmp_path: Path) -> None
 
 def check_places_of_an_address(node: ClusterNode) -> None:
     """Connect from another address of this machine more often than is allowed."""
+    source = (require_loopback_address(1), 0)
     assert node.call("CONFIG", "SET", "address-clients-max", 2) == b"OK"
     with contextlib.ExitStack() as stack:
         first, second, third = (
             stack.enter_context(
                 socket.create_connection(
-                    split_address(node.client), timeout=20, source_address=("127.0.0.9", 0)
+                    split_address(node.client), timeout=20, source_address=source
                 )
             )
             for _ in range(3)

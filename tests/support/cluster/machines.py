@@ -12,19 +12,17 @@ import contextlib
 import re
 import shlex
 import signal
-import socket
 import ssl
 import subprocess
 import sys
 from http.client import HTTPSConnection
-
-import pytest
 
 from raftkv.errors import RaftKvError
 from tests.support.cluster.fork_server import fork_server_of
 from tests.support.cluster.processes import LOG_TAIL_LINES, WAIT_S, node_environment
 from tests.support.deploy.systemd import UNITS
 from tests.support.free_ports import free_base_port
+from tests.support.programs import require_loopback_address
 from tests.support.waiting import wait_until
 
 NAMES = ("r1", "r2", "r3", "r4", "r5", "r6", "vault")
@@ -75,11 +73,7 @@ class Machine:
 
     def __init__(self, machines, name):
         self.machines = machines
-        self.host = f"127.0.0.{NAMES.index(name) + 2}"
-        try:
-            socket.create_server((self.host, 0)).close()
-        except OSError:
-            pytest.skip(f"{self.host} is not a loopback address on this system")
+        self.host = require_loopback_address(NAMES.index(name) + 1)
         self.root = machines.directory / name
         for path in ("etc/raftkv", "var/lib"):
             (self.root / path).mkdir(parents=True)

@@ -34,6 +34,7 @@ from tests.support.cluster.one_url import user_commands
 from tests.support.cluster.processes import WAIT_S, ClusterNode, RealCluster, node_environment
 from tests.support.cluster.wire import Access, Endpoint
 from tests.support.free_ports import claim_ports, free_port
+from tests.support.loopback import loopback_address
 from tests.support.releases import RELEASES, check_out
 from tests.support.repo import ROOT
 
@@ -146,7 +147,7 @@ class ProductionCluster(RealCluster):
             self.links = PacketLinks(size + spare_machines, directory)
             self._stack.callback(self.links.close)
             self.links.set_baseline(round_trip_ms=profile.delay_ms, mbit=profile.mbit)
-        hosts = [node_address(n) if self._is_private else f"127.0.0.{n + 1}" for n in numbers]
+        hosts = [node_address(n) if self._is_private else loopback_address(n) for n in numbers]
         self.base_port, self._claim = claim_ports()
         self._stack.enter_context(self._claim)
         with self._spawn("init", "--hosts", ",".join(hosts), "--dir", self.files,

@@ -14,6 +14,7 @@ from raftkv.transport.dialer import Backoff, _resolve
 from raftkv.transport.handshake import Refusal, RefusalReason
 from raftkv.types import NodeId
 from tests.support.free_ports import free_port
+from tests.support.programs import require_loopback_address
 from tests.support.transport.wiring import TIMING, MeshCluster, Node, RawPeer, member
 from tests.support.waiting import until
 
@@ -91,6 +92,7 @@ async def test_a_peer_that_moved_is_found_although_another_service_has_its_old_a
         RawPeer(reader, writer)
         writer.write(b"-ERR unknown command\r\n")
 
+    place = require_loopback_address(1)
     name_server.free.set()
     server = await asyncio.start_server(accept, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
@@ -99,7 +101,7 @@ async def test_a_peer_that_moved_is_found_although_another_service_has_its_old_a
     dialing.mesh.set_members([peer, member("n2", dialing.port)])
     await dialing.mesh.start()
     await until(lambda: dialing.refusals)
-    place = name_server.answers["peer.test"] = "127.0.0.2"
+    name_server.answers["peer.test"] = place
     moved = Node("n1", port, host=place)
     moved.mesh.set_members([member("n1", port), member("n2", dialing.port)])
     await moved.mesh.start()
