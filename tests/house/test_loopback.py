@@ -3,7 +3,6 @@
 import re
 
 import pytest
-import yaml
 
 from tests.support.loopback import ADDRESSES
 from tests.support.repo import ROOT, tracked_files
@@ -48,9 +47,9 @@ def test_every_job_on_macos_adds_the_listed_addresses():
     jobs = [
         job
         for path in (ROOT / ".github/workflows").glob("*.yml")
-        for job in yaml.safe_load(path.read_text(encoding="utf-8"))["jobs"].values()
-        if "macos" in f"{job['runs-on']} {job.get('strategy')}"
+        for job in re.split(r"(?m)^  [\w-]+:$", path.read_text(encoding="utf-8"))
+        if "macos-" in job
     ]
     assert jobs
     for job in jobs:
-        assert {"uses": "./.github/actions/loopback"} in job["steps"]
+        assert "- uses: ./.github/actions/loopback\n" in job
