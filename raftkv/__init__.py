@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from raftkv.errors import RequestError as RequestError
     from raftkv.errors import StaleMirrorError as StaleMirrorError
 
-__version__ = "0.8.0.dev0"
+__version__ = "0.8.0"
 
 __all__ = [
     "AsyncBarrier",

@@ -24,6 +24,7 @@ RELEASES = {
     "0.5.0": Release("c87894df", 6),
     "0.6.0": Release("72319784", 7),
     "0.7.0": Release("67c2f51f", 8),
+    "0.8.0": Release("", 9),
 }
 # The last commit with cluster version 1. It has no release number, but its data must still open.
 FIRST_FORMATS = Release("18492b0", 1)

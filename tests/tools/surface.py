@@ -23,18 +23,9 @@ from raftkv.server.commands.registry import standard_commands
 # Group -> name -> description.
 Surface = dict[str, dict[str, Any]]
 # The losses since the last release. The changelog gives the step for each.
-ANNOUNCED = {
-    "command line: raftkv init: --adopt is gone",
-    "settings: notifications.durable_pubsub: was False, is None",
-}
-# The same for metrics: gauges, whose counters of the same name plus `_total` remain.
-REMOVED_METRICS = {f"raftkv_clients_{name}" for name in (
-    "bytes_received", "bytes_sent", "commands", "connections_accepted", "connections_closed_idle",
-    "connections_closed_slow", "connections_evicted", "connections_limited", "connections_refused",
-    "denied_channels", "denied_commands", "denied_keys", "denied_logins", "error_replies",
-    "forwards_received", "forwards_sent", "messages_dropped", "messages_published",
-    "messages_pushed", "messages_received", "protocol_errors", "reads_delayed", "requests_limited",
-)}  # fmt: skip
+ANNOUNCED: set[str] = set()
+# The same for metrics.
+REMOVED_METRICS: set[str] = set()
 
 
 def surface() -> Surface:

@@ -15,7 +15,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from raftkv.kv.catalog.cluster_version import LAST_RELEASED
+from raftkv.kv.catalog.cluster_version import NEWEST
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.commands.operation import Handler
 from raftkv.kv.old import commands, dry_run, legacy_checker, streams
@@ -65,7 +65,7 @@ OLD_RULES: Final = (
     OldRule("one_user_takes_a_whole_budget", 8, fields={"shares_budgets": False}),
     OldRule(
         "dryrun_lacks_later_commands",
-        LAST_RELEASED,
+        NEWEST - 1,
         _wrapping(_DRYRUN, dry_run.without_later_commands),
     ),
     OldRule(

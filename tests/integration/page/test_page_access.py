@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from raftkv.kv.catalog.cluster_version import LAST_RELEASED, NEWEST
+from raftkv.kv.catalog.cluster_version import NEWEST, OLDEST_SERVED
 from tests.support.cluster.browser import WAIT_MS, go_to, headline, log_in
 from tests.support.cluster.processes import PATIENT, RealCluster
 from tests.support.cluster.tls import CLIENT, encrypt, make_certificates
@@ -138,7 +138,7 @@ def test_beside_a_node_of_the_previous_release(tmp_path: Path, page: Page) -> No
         new, *old = cluster.nodes
         for node in old:
             node.environment = released
-        prepare(cluster, LAST_RELEASED)
+        prepare(cluster, OLDEST_SERVED)
         visit(page, f"http://{new.admin}", "The cluster is available, with warnings")
         edit_and_read(page, "at the new node")
 

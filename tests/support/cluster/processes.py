@@ -21,7 +21,7 @@ from typing import Any
 from raftkv import __version__
 from raftkv.deploy.cluster_files import ALL_VOTERS, RoleCounts, write_cluster
 from raftkv.deploy.node_process import Process
-from raftkv.kv.catalog.cluster_version import LAST_RELEASED, NEWEST
+from raftkv.kv.catalog.cluster_version import NEWEST, OLDEST_SERVED
 from raftkv.lab.nodes import ManagedNode
 from tests.support.cluster.fork_server import fork_server_of, is_in_use
 from tests.support.cluster.wire import Wire, access_of, call, url_of
@@ -367,7 +367,7 @@ class RealCluster:
             leader = self.wait_for_leader()
             status = leader.call("RAFT", "STATUS")
             level = dict(zip(status[::2], status[1::2], strict=True))[b"raft_level"]
-            if level == LAST_RELEASED != NEWEST:
+            if level == OLDEST_SERVED:
                 return leader.info("server")["raftkv_version"] != __version__
             return level == NEWEST
 

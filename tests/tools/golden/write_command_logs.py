@@ -24,8 +24,10 @@ from raftkv.kv.acl.passwords import SALT_BYTES, derive, redis_hash
 from raftkv.kv.algorithms.hash_slots import key_slot
 from raftkv.kv.apply import chunked_commands
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.apply.chunked_commands import cut
+from raftkv.kv.apply.chunked_commands import cut, cut_effects
+from raftkv.kv.apply.exactly_once import attempt_of_user, session_of_user
 from raftkv.kv.apply.gateway_sessions import GATEWAY_OWNER, session_field
+from raftkv.kv.apply.returned_pops import return_command
 from raftkv.kv.catalog import cluster_version
 from raftkv.kv.catalog.databases import prefix_of
 from raftkv.kv.catalog.opcodes import ONCE_OPCODES, Opcode
@@ -594,11 +596,49 @@ def bound_users():
     return log
 
 
+def returned_pops():
+    """Pops that return to their keys: a session's, a gateway's and one without a number."""
+    log = Log()
+    log.send("RPUSH q a b", "ZADD z 1.5 m", "PEXPIRE z 900")
+    log.append([(int(Opcode.SESSION_OPEN), 60_000, owner) for owner in (0, GATEWAY_OWNER)])
+    pops = {attempt_of_user(1, 0): "BLPOP q 0", session_field(2, is_attempt=True): "BZPOPMIN z 0"}
+    log.append([(int(Opcode.ONCE), field, 1, 1, *log.parse(pop)) for field, pop in pops.items()])
+    ((result, origin),) = log.append([(int(Opcode.POP_TRACED), *log.parse("BLPOP q 0"))])
+    log.take_snapshot()
+    fields = (session_of_user(1, 0), session_of_user(2, GATEWAY_OWNER))
+    returns = [(int(Opcode.SESSION_RETURN), field, 1) for field in fields]
+    assert log.append([return_command(origin, result), *returns]) == [1, 1, 1]
+    log.append(returns)
+    log.send("LRANGE q 0 -1", "ZRANGE z 0 -1 WITHSCORES", "PTTL z")
+    return log
+
+
+def new_in_version_9():
+    """A corrected clock, a full database, the fence of a move, and a script's effects in chunks."""
+    log = Log()
+    log.append([(int(Opcode.SET_WALL_OFFSET), -3_600_000)])
+    log.send("SET k v EX 100", "EXPIRETIME k")
+    log.append([(int(Opcode.LIMIT_DATABASE), 3, 100)])
+    log.append([(int(Opcode.SET_MOVE), 0, 77, 1 << 5, b"10.0.0.5:6379 redis", b"{}")])
+    write = log.parse("SET effect " + "v" * 200)
+    first, *rest = cut_effects((int(Opcode.SCRIPTED), b"\xc0", 1, len(write), *write), 7, 80)
+    log.append([first])
+    log.take_snapshot()
+    log.append([*rest, (int(Opcode.WHOLE), 7, 1 + len(rest))])
+    for database in (3, 3, 5):
+        log.send("APPEND k " + "v" * 200, database=database)
+    for token in (77, 78):
+        log.send(transaction(f"RAFT MOVER {token}", qualify(split("SET moved v"), 5)))
+    assert log.send("STRLEN effect", "RAFT MOVESTATE", "RAFT MOVEROUTE")[0] == 200
+    return log
+
+
 LOGS = (
     every_command, streams, databases, full_store, trimmed_history, large_collections,
     new_in_version_4, new_in_version_5, gateway_sessions, caches, results_of_version_5,
     counted_chunks, logged_messages, commands_of_redis_8, newer_streams, memory_limit,
     json_documents, search_indexes, memory_ceiling, large_results, aliases, bound_users,
+    returned_pops, new_in_version_9,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from raftkv.errors import (
     IndefiniteError,
     NoLeaderError,
 )
-from raftkv.kv.catalog.cluster_version import LAST_RELEASED
+from raftkv.kv.catalog.cluster_version import OLDEST_SERVED
 from tests.support.cluster.wire import encode
 from tests.support.server.harness import Node
 from tests.support.server.requests import ask, logged_in, settle, wait
@@ -261,7 +261,7 @@ def test_a_pop_that_cannot_be_numbered_works_as_before(program, rules):
     node = program.node
     ask(node, "RPUSH l a a")
     if rules == "old cluster":
-        node.shared.store._keyspace.cluster_version = LAST_RELEASED
+        node.shared.store._keyspace.cluster_version = OLDEST_SERVED
     else:
         assert ask(node, f"ACL SETUSER ann on >pw ~* +@all {rules}") == [b"OK"]
         program.connect = lambda: logged_in(node)

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from raftkv.kv.catalog.cluster_version import LAST_RELEASED
+from raftkv.kv.catalog.cluster_version import OLDEST_SERVED
 from raftkv.seams import DISK_FULL, LEADERSHIP_LOST
 from tests.support.server.harness import FrontEnds, Node
 from tests.support.server.requests import ask, settle, wait
@@ -124,7 +124,7 @@ def test_a_pop_is_undone_if_a_busy_node_has_not_read_the_end_yet(line, add, show
 
 def test_nothing_is_undone_until_the_cluster_version_is_raised():
     node = Node()
-    node.shared.store._keyspace.cluster_version = LAST_RELEASED
+    node.shared.store._keyspace.cluster_version = OLDEST_SERVED
     ask(node, "RPUSH k a")
     worker = node.client()
     worker.send("BLPOP k 0")

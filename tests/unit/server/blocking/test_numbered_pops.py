@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftkv.kv.catalog.cluster_version import LAST_RELEASED
+from raftkv.kv.catalog.cluster_version import OLDEST_SERVED
 from tests.support.server.harness import FrontEnds, Node
 from tests.support.server.requests import ask, logged_in, settle, wait
 from tests.support.server.resumed import ResumedClient
@@ -130,6 +130,6 @@ def test_a_gateway_relays_it():
 
 
 def test_it_is_refused_as_before_until_the_cluster_version_is_raised(node):
-    node.shared.store._keyspace.cluster_version = LAST_RELEASED
+    node.shared.store._keyspace.cluster_version = OLDEST_SERVED
     refusal = "ERR KV ONCE must wrap a write to keys or leases, got 'blpop'"
     assert ask(node, "KV ONCE 1 1 1 BLPOP l 0") == [refusal]

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from raftkv.kv.apply.batch_codec import encode_batch
-from raftkv.kv.catalog.cluster_version import LAST_RELEASED
+from raftkv.kv.catalog.cluster_version import OLDEST_SERVED
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.seams import DISK_FULL, LEADERSHIP_LOST
 from raftkv.server.blocking.returns import encode_return
@@ -119,6 +119,6 @@ def test_the_leader_proposes_nothing_for_a_wrong_frame(fault):
     term = leader.replica.term + (fault == "other term")
     body = msgspec.msgpack.encode((term, 7, ORIGIN, [] if fault == "no element" else [b"a"]))
     if fault == "version":
-        leader.shared.store._keyspace.cluster_version = LAST_RELEASED
+        leader.shared.store._keyspace.cluster_version = OLDEST_SERVED
     leader.listener.received("n2", PEER_RETURN, body[:-1] if fault == "truncated" else body)
     assert not leader.replica.proposed
