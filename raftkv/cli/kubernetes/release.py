@@ -21,7 +21,7 @@ GUIDE: Final = "docs/howto/containers.md"
 STORE_DEADLINE_S: Final = 60
 
 ARCHIVE: Final = "archive"
-# The layout below it is in docs/reference/kubernetes.md.
+# The layout below it is in docs/internals/formats/files.md.
 RESTORE: Final = "restore"
 RESTORE_SOURCE: Final = f"{RESTORE}/source"
 RESTORE_START: Final = f"{RESTORE}/start.backup"
