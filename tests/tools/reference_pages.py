@@ -48,8 +48,8 @@ those to bind, and may differ from the advertised ones in `[[members]]`.
 $common
 ## [[members]]
 
-List the same 1 to 15 founding members on every node, in any order. Later membership changes live in
-the log.
+List the same 1 to 15 initial members on every node. The cluster itself stores later changes of its
+members.
 
 $members
 ## Sources and syntax
@@ -65,20 +65,14 @@ Sizes and times may have a unit, in quotes in a file: `maxmemory = "100mb"`. As 
 and `gb` are powers of 1024, and `k`, `m` and `g` of 1000; `KiB` and `Mi` work too. Times take `ms`,
 `s`, `min`, `h` and `d`.
 
-In flags and variables, write a pair as `300,600`, and numbers and members as in TOML:
-`RAFTKV_MEMBERS='[{id = "n1", client = "host:7001", peer = "host:7101"}]'`. An unknown variable
-within a section is an error, except those that Kubernetes creates for a Service such as
-`raftkv-node`, which cause a warning. Other `RAFTKV_` variables are ignored.
-
-`raftkv config check FILE` checks the rules in the tables, and these:
-
-* The limits [fit into each other](advanced-settings.md#limits-that-depend-on-each-other).
-* Member names and addresses are unique.
-* TLS needs `tls.cert_file` and `tls.key_file`; `tls.peers` and `tls.client_certificates` also need
-  `tls.ca_file`.
+In flags and variables, write a pair as `300,600`, and members as in TOML:
+`RAFTKV_MEMBERS='[{id = "n1", client = "host:7001", peer = "host:7101"}]'`.
 
 Write IPv6 addresses as `[::1]:7001`. The `listen` address `*:7001` binds all addresses of the
 machine, in IPv4 and IPv6. Relative paths start at the working directory.
+
+`raftkv config check FILE` finds invalid settings without starting the node. If clients must use
+TLS, you must also set `tls.peers` and `tls.admin` explicitly, unless those ports are on loopback.
 
 ## Change a setting at run time
 
@@ -96,23 +90,18 @@ RAFT SETTINGS maxmemory
 RAFT CONFIG RESET maxmemory
 ```
 
-* Any node accepts `CONFIG SET`. It needs the `@admin` permission, is
-  [audited](security.md#the-audit-log), and changes all of its values or none. Units, ranges and the
-  rules above apply as in the file, which is never rewritten.
-* A change for the cluster needs a leader, and works while the store is full.
-* A later change in the file has no effect until the reset, and the node
-  [warns of it](../howto/monitor.md#warnings).
-* `RAFT SETTINGS` shows each `value`, its `scope`, its `source` (`run time`, `config` or `default`),
-  and the `configured` value that it overrides.
-* `loglevel` also takes Redis' `verbose`, `notice` and `nothing`. It never hides audit lines that
-  the configured level shows.
-* `client-output-buffer-limit` takes `"pubsub 32mb 0 0"`; the other classes cannot change.
+* `CONFIG SET` needs the `@admin` permission. It changes all of its values or none, and never
+  rewrites the file.
+* A value that you set for the cluster overrides later changes in the files, until you reset it.
+* `RAFT SETTINGS` shows each setting's value, its scope, and where the value comes from.
+* `client-output-buffer-limit` can change only the class `pubsub`, as in `"pubsub 32mb 0 0"`.
 * `latency-monitor-threshold`, `slowlog-log-slower-than`, `slowlog-max-len` and `tcp-keepalive` work
   as in Redis. Their scope is the node, and the file has no setting for them.
 
 ### Names for CONFIG SET
 
-A name stands for the key of `[limits]` with underscores, unless another is given.
+Most names are keys of `[limits]`, with hyphens for underscores. For the other names, the setting is
+in parentheses.
 
 $names"""
 
@@ -125,23 +114,15 @@ ADVANCED_PAGE = """\
 $sections
 ## [[caches]]
 
-The initial [cache rules](../howto/cache.md), one table for each. The first leader whose file has
-any gives them to a cluster that never had rules, so put the same into every file. From then on,
-only `raftkv cache` changes them, and a node whose tables differ raises the `settings` warning.
-Environment: `RAFTKV_CACHES='[{db = 1, size = "200mb"}]'`.
+These tables are the first [cache rules](../howto/cache.md) of a cluster that never had any. Put the
+same tables into every node's file. Afterwards, only `raftkv cache` changes the rules.
 
 $caches
 ## Limits that depend on each other
 
-Unset limits adapt to those that you set: raising `limits.value_bytes_max` alone allows larger
-values, and lowering `limits.request_bytes_max` lowers the value limit.
-
-* `limits.request_bytes_max` holds the largest key, the largest value and 64 KiB;
-  `limits.output_buffer_bytes_max` holds the largest value and 64 KiB.
-* `limits.wal_segment_bytes` holds a batch and 256 KiB.
-* `limits.peer_frame_bytes_max` holds a largest request, 64 KiB, and the largest of
-  `limits.batch_bytes_max`, `limits.append_bytes_max`, `limits.snapshot_chunk_bytes` and 16 bytes
-  for each of `limits.request_arguments_max`.
+Some limits must be larger than others. For example, a request must hold the largest key and value.
+Limits that you do not set adapt, so raising `limits.value_bytes_max` alone allows larger values. If
+two limits that you set conflict, `raftkv config check` says which one to change.
 """
 
 DECISIONS_HEAD = """\
