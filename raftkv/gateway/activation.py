@@ -13,6 +13,8 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 FIRST_DESCRIPTOR: Final = 3
+# Enough for a parcel and the sockets of a host name in `--listen`.
+_RESERVED_MIN: Final = 8
 # Names in LISTEN_FDNAMES: a parcel of `handover`, and a socket that the gateway has bound itself.
 PARCEL_NAME: Final = "raftkv-clients"
 OWN_NAME: Final = "raftkv-listen"
@@ -31,17 +33,19 @@ class PassedSockets(NamedTuple):
 
 
 def passed_sockets(environment: Mapping[str, str]) -> PassedSockets:
-    """Return the sockets that are meant for this process, if any.
+    """Return the sockets that are meant for this process, if any. Call it before any thread starts.
+
+    A restart overwrites the first descriptors while other threads still run. So those descriptors
+    stay occupied from now on, and no thread can have a file under one of their numbers.
 
     Raises:
         ValueError: One is neither a parcel nor a listening TCP or Unix stream socket.
     """
-    if environment.get("LISTEN_PID") != str(os.getpid()):
-        return PassedSockets([], [])
-    count = environment.get("LISTEN_FDS", "0")
+    is_meant = environment.get("LISTEN_PID") == str(os.getpid())
+    count = environment.get("LISTEN_FDS", "0") if is_meant else "0"
     if not count.isdecimal():
         raise ValueError(f"LISTEN_FDS must be a number, got {count!r}")
-    names = environment.get("LISTEN_FDNAMES", "").split(":")
+    names = environment.get("LISTEN_FDNAMES", "").split(":") if is_meant else []
     passed = PassedSockets([], [], OWN_NAME in names)
     for offset in range(int(count)):
         descriptor = FIRST_DESCRIPTOR + offset
@@ -50,7 +54,24 @@ def passed_sockets(environment: Mapping[str, str]) -> PassedSockets:
                 passed.parcels.append(socket.socket(fileno=descriptor))
         else:
             passed.listening.append(_listening(descriptor))
+    _occupy_free_descriptors(FIRST_DESCRIPTOR + max(int(count) + 1, _RESERVED_MIN))
+    for sockets in (passed.listening, passed.parcels):
+        sockets[:] = map(_moved_up, sockets)
     return passed
+
+
+def _occupy_free_descriptors(end: int) -> None:
+    while (descriptor := os.open(os.devnull, os.O_RDONLY)) < end:
+        pass
+    os.close(descriptor)
+
+
+def _moved_up(passed: socket.socket) -> socket.socket:
+    """Return a socket under a new descriptor, and leave the old one occupied."""
+    moved = socket.socket(fileno=os.dup(passed.fileno()))
+    with open(os.devnull, "rb") as placeholder:
+        os.dup2(placeholder.fileno(), passed.detach(), inheritable=False)
+    return moved
 
 
 def _listening(descriptor: int) -> socket.socket:
@@ -70,7 +91,6 @@ def _listening(descriptor: int) -> socket.socket:
     ):
         passed.detach()
         raise ValueError(problem)
-    passed.set_inheritable(False)
     return passed
 
 

@@ -8,6 +8,7 @@ import shutil
 import signal
 import ssl
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -403,6 +404,45 @@ def test_a_gateway_without_options_resumes_also_after_a_restart_into_0_7_0(
     for count, tree in enumerate((ROOT, require_release("0.7.0", tmp_path / "old")), 1):
         installed.unlink()
         installed.symlink_to(tree)
+        gateway.restart()
+        assert wire.call("INCR", "n") == count
+
+
+# Does what a thread that imports a module or resolves a name may do at the worst moments: it opens
+# files just before the restart places its sockets, and reads and closes them just afterwards.
+BUSY_THREAD = """
+import contextlib, os, runpy, signal
+
+opened, block, execve = [], signal.pthread_sigmask, os.execve
+
+def open_files(how, signals):
+    if how == signal.SIG_BLOCK:
+        opened.extend(os.open(os.devnull, os.O_RDONLY) for _ in range(3))
+    return block(how, signals)
+
+def close_files(*arguments):
+    for descriptor in opened:
+        with contextlib.suppress(OSError):
+            os.read(descriptor, 1)
+        os.close(descriptor)
+    execve(*arguments)
+
+signal.pthread_sigmask, os.execve = open_files, close_files
+runpy.run_module("raftkv", run_name="__main__")
+"""
+
+
+class GatewayWithBusyThread(ClusterGateway):
+    def _program(self):
+        (program := self.log.with_name("busy_thread.py")).write_text(BUSY_THREAD)
+        return [sys.executable, str(program)]
+
+
+def test_a_thread_that_uses_files_during_a_restart_costs_no_client(cluster, node, stack, connect):
+    gateway = stack.enter_context(GatewayWithBusyThread(cluster))
+    gateway.wait_until_ready()
+    wire = connect(gateway)
+    for count in (1, 2, 3):
         gateway.restart()
         assert wire.call("INCR", "n") == count
 
