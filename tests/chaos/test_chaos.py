@@ -107,6 +107,7 @@ def _moving_applications() -> None:
     require_node_package("bullmq")
 
 
+@pytest.mark.long  # repeats tests/integration/move/test_follow.py with applications
 @pytest.mark.usefixtures("_moving_applications")
 def test_applications_move_from_redis_and_back(assert_passes) -> None:
     assert_passes(live_move, f"{SMALL_MOVE} --back")

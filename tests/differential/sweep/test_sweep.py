@@ -20,16 +20,6 @@ def test_a_sample_of_every_command_matches_redis(tmp_path):
         pytest.skip(min(sweep.missing))
 
 
-def test_a_seventh_of_the_odd_arguments_agree(tmp_path):
-    with running_sweep(tmp_path) as sweep:
-        sweep.run({context: cases[::7] for context, cases in full_plan().items()})
-        sweep.restart(everything=True)
-    assert not sweep.findings, "\n".join(sweep.findings)
-    assert sweep.compared.total() > sweep.sent.total() / 2
-    if sweep.missing:
-        pytest.skip(min(sweep.missing))
-
-
 @pytest.mark.long
 def test_every_odd_argument_of_every_command_matches_redis(tmp_path):
     with running_sweep(tmp_path) as sweep:

@@ -80,6 +80,7 @@ def move(request: pytest.FixtureRequest) -> Iterator[Move]:
         yield Move(redis, port, cluster)
 
 
+@pytest.mark.long_except("redis-8.8")
 @pytest.mark.parametrize("move", PROGRAMS, indirect=True)
 def test_users_keep_their_logins_and_rights(move: Move) -> None:
     for name, rules in USERS.items():

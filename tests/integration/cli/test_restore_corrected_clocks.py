@@ -7,7 +7,7 @@ import time
 import pytest
 
 from raftkv.backup.moments import format_time
-from tests.support.cases import first_short
+from tests.support.cases import rest_long
 from tests.support.cli.process import raftkv
 from tests.support.cli.runner import run_command
 from tests.support.cluster.fake_clocks import WallClocks
@@ -67,7 +67,7 @@ class Scene:
         return exported("--backup", self.archive, "--at", moment)["n"]["value"]
 
 
-@pytest.mark.parametrize("error_s", first_short([HOUR_S, -HOUR_S]))
+@pytest.mark.parametrize("error_s", rest_long([HOUR_S, -HOUR_S]))
 def test_an_archive_across_a_correction_restores_the_moment_that_was_asked_for(tmp_path, error_s):
     with RealCluster(tmp_path / "old", overrides=PATIENT) as cluster:
         scene = Scene(cluster, tmp_path / "archive", error_s)

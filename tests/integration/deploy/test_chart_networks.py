@@ -93,6 +93,7 @@ def is_ready(pod, port):
         return False
 
 
+@pytest.mark.long_except("only IPv6")
 @pytest.mark.parametrize("has_ipv6", [True, False], ids=["only IPv6", "IPv6 switched off"])
 @network.private
 def test_a_client_counts_through_the_gateway_while_a_node_dies(tmp_path, has_ipv6):

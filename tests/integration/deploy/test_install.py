@@ -147,6 +147,7 @@ def test_clients_of_the_gateway_close_unless_its_next_process_starts():
         assert "Traceback" not in host.log("raftkv-gateway").rpartition("ModuleNotFound")[2]
 
 
+@pytest.mark.long  # varies the replacement and the recovery of test_life_of_a_cluster.py
 def test_machines_rejoin_only_beside_a_healthy_majority_or_after_a_recovery():
     write, _, rejoin = blocks("Replace a node")
     look, recover, start, pin = blocks("Recover from a lost majority")
@@ -179,6 +180,7 @@ def test_machines_rejoin_only_beside_a_healthy_majority_or_after_a_recovery():
         assert r2.type("raftkv append greeting !") == "6\n"
 
 
+@pytest.mark.long  # repeats tests/integration/faults/test_old_copy.py under systemd
 def test_a_volume_from_before_the_growth_does_not_lead_alone():
     with Hosts(nodes=3) as hosts:
         admin, (r1, r2, r3), operator = hosts.admin, hosts.nodes, Operator(hosts)

@@ -115,6 +115,7 @@ def sweep(pair, rows):
     return executed, refused
 
 
+@pytest.mark.long_except("*-in")
 @DIRECTIONS
 def test_the_target_equals_the_source_after_every_write_command(pair, server, is_inward):
     executed, refused = sweep(pair, WRITES)
@@ -128,6 +129,7 @@ def test_the_target_equals_the_source_after_every_write_command(pair, server, is
     assert refused <= (set() if is_inward or server == "redis-8.8" else lacking)
 
 
+@pytest.mark.long_except("*-in")
 @DIRECTIONS
 def test_a_stream_that_is_copied_entry_by_entry_follows_every_command(pair, monkeypatch, server):
     monkeypatch.setattr(live_server, "_STREAM_BYTES", 0)
@@ -205,6 +207,7 @@ def stream_request(choose: random.Random, last: int):
     ])  # fmt: skip
 
 
+@pytest.mark.long_except("*-in")
 @DIRECTIONS
 def test_a_stream_follows_random_changes_also_in_the_middle_of_a_pass(pair, monkeypatch):
     monkeypatch.setattr(live_server, "_STREAM_BYTES", 0)

@@ -81,6 +81,7 @@ def kill():
     raise Killed
 
 
+@pytest.mark.long_except("in-*")
 @pytest.mark.parametrize("fault", ["killed", "pause_ends"])
 @pytest.mark.parametrize("is_inward", [True, False], ids=["in", "out"])
 def test_a_fault_before_each_step(cluster, tmp_path, monkeypatch, is_inward, fault):
@@ -249,6 +250,7 @@ def test_the_leader_dies(cluster, redis, monkeypatch, is_inward, moment):
     assert call(serving, "GET", "count") == b"%d" % run.acknowledged
 
 
+@pytest.mark.long_except("import")
 @pytest.mark.parametrize("verb", ["import", "export"])
 def test_the_leader_dies_during_the_first_copy(cluster, redis, commands, verb):
     leader = cluster.wait_for_leader()

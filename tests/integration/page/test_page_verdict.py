@@ -233,6 +233,7 @@ def test_five_nodes(tmp_path, page, monkeypatch):
         bench.until(lambda: [bench.compare(name) for name in bench.running])
 
 
+@pytest.mark.long  # a further fault; tests/unit/health has its verdict
 def test_a_follower_that_is_cut_from_the_leader_says_so(bench, page):
     names = bench.inject("cut LA")
     assert bench.check("cut LA") == {

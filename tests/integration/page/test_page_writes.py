@@ -74,6 +74,7 @@ def begin_restore(page: Page, text: str) -> None:
     page.get_by_role("listitem").filter(has_text=text).get_by_role("button").click()
 
 
+@pytest.mark.long_except("mouse")
 @pytest.mark.parametrize("device", ["keyboard", "mouse"])
 def test_save_stays_save_when_another_client_writes(
     page: Page, leader: ClusterNode, other: Wire, device: str
@@ -408,6 +409,7 @@ def test_a_removed_member_is_recreated(page: Page, leader: ClusterNode, other: W
     assert other.call("ZSCORE", "scores", "ann") == b"7"
 
 
+@pytest.mark.long_except("keyboard")
 @pytest.mark.parametrize("device", ["keyboard", "mouse"])
 def test_a_double_press_adds_once(
     page: Page, leader: ClusterNode, other: Wire, device: str
