@@ -165,7 +165,9 @@ class PastReaders:
     def _may_be_dead(question: _Question, key: bytes, kept: Kept) -> bool:
         """Return whether a key may have expired, without being removed, when it was read."""
         log_time_ms = question.node.replica.store.log_time_ms
-        return 0 < kept.deadline_ms <= log_time_ms or key.startswith(_LEASED)
+        # The client in `expiry` gives each of its keys either a deadline or a lease.
+        is_leased = key.startswith(_LEASED) or (key.startswith(b"mortal") and not kept.deadline_ms)
+        return 0 < kept.deadline_ms <= log_time_ms or is_leased
 
     def _judge_whole(self, question: _Question, revision: int, answer: Any) -> None:
         """Compare a key's state, or a key count, with the record."""
