@@ -57,6 +57,10 @@ def docstring(path: Path) -> str:
     return found[1].strip() if found else ""
 
 
+def test_every_module_has_a_docstring() -> None:
+    assert not [name for name, path in modules().items() if not docstring(path)]
+
+
 def test_the_tests_that_modules_name_are_there() -> None:
     missing = [
         f"{module}: {name}"

@@ -93,7 +93,7 @@ class Gauges:
         The first quarter does not count, because bounded buffers fill during that time.
         """
         for name, samples in self.series[gauge].items():
-            if len(samples) < _SAMPLES_MIN:
+            if gauge == PROCESSOR and len(samples) < _SAMPLES_MIN:
                 continue
             values, quarter = [value for _, value in samples], len(samples) // 4
             early, late = values[quarter : 2 * quarter], values[-quarter:]

@@ -31,6 +31,13 @@ _TTLS_MS = (60, 300, 1000, 2500)
 _KEPT = 6
 _FIRST_LEASE = 1 << 40
 _VALUE = b"value"
+_PREFIX = b"mortal"
+
+
+def lease_of(key: bytes) -> int:
+    """Return the lease that one of these clients' keys has if it has no deadline; 0 for others."""
+    number = key.removeprefix(_PREFIX)
+    return _FIRST_LEASE + int(number) if key.startswith(_PREFIX) and number.isdigit() else 0
 
 
 @dataclass
@@ -110,7 +117,8 @@ class ExpiryReaders:
             return
         self._written += 1
         kind, ttl_ms = self._dice.choice(("key", "field", "lease")), self._dice.choice(_TTLS_MS)
-        key, lease_id = b"mortal%d" % self._written, _FIRST_LEASE + self._written
+        key = _PREFIX + b"%d" % self._written
+        lease_id = lease_of(key)
         steps = {
             "key": [command("SET", key, _VALUE, "PX", ttl_ms)],
             "field": [

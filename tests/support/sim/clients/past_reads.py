@@ -27,6 +27,7 @@ from raftkv.kv.store import KvStore
 from raftkv.replica.reads.expiry import CANNOT_EXPIRE
 from raftkv.seams import Failure
 from tests.support.sim.checks.past_record import Kept, PastRecord
+from tests.support.sim.clients.expiry import lease_of
 from tests.support.sim.clients.workload import FAMILIES
 from tests.support.sim.cluster import SimCluster, SimCompletion, SimNode, Violation
 
@@ -164,10 +165,10 @@ class PastReaders:
     @staticmethod
     def _may_be_dead(question: _Question, key: bytes, kept: Kept) -> bool:
         """Return whether a key may have expired, without being removed, when it was read."""
-        log_time_ms = question.node.replica.store.log_time_ms
-        # The client in `expiry` gives each of its keys either a deadline or a lease.
-        is_leased = key.startswith(_LEASED) or (key.startswith(b"mortal") and not kept.deadline_ms)
-        return 0 < kept.deadline_ms <= log_time_ms or is_leased
+        store = question.node.replica.store
+        if not kept.deadline_ms and (lease_id := lease_of(key)):
+            return store._keyspace.leases.find(lease_id, store.lease_time_ms) is None
+        return 0 < kept.deadline_ms <= store.log_time_ms or key.startswith(_LEASED)
 
     def _judge_whole(self, question: _Question, revision: int, answer: Any) -> None:
         """Compare a key's state, or a key count, with the record."""
