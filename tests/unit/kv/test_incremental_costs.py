@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import pytest
 
@@ -19,8 +19,9 @@ from tests.support.kv.driver import apply, free_all
 from tests.support.kv.incremental_work import KEYS, batches_of_sets, frees, scan_pages
 
 pytestmark = pytest.mark.slow
-# The longest of about a thousand pieces; a pause of the processor may hit two of them.
+# For work that cannot be repeated: a pause of the processor may hit two of its steps.
 OUTLIERS = 2
+RUNS_MAX = 3
 SHARE_MAX = 1 / 100
 
 
@@ -45,8 +46,8 @@ def store() -> Iterator[KvStore]:
         gc.enable()
 
 
-def measure(steps: Iterable[object]) -> tuple[float, float]:
-    """Return the CPU seconds of the longest step, ignoring outliers, and of all steps."""
+def time_steps(steps: Iterable[object]) -> list[float]:
+    """Return the CPU seconds of each step."""
     durations = []
     iterator = iter(steps)
     while True:
@@ -54,20 +55,44 @@ def measure(steps: Iterable[object]) -> tuple[float, float]:
         try:
             next(iterator)
         except StopIteration:
-            break
+            return durations
         durations.append(time.thread_time() - started)
-    durations.sort()
+
+
+def measure(steps: Iterable[object]) -> tuple[float, float]:
+    """Return the CPU seconds of the longest step, ignoring outliers, and of all steps."""
+    durations = sorted(time_steps(steps))
     return durations[-1 - OUTLIERS], sum(durations)
+
+
+def assert_short_steps(work: Callable[[], Iterable[object]]) -> None:
+    """Fail if one step of the work takes `SHARE_MAX` of the whole in every run.
+
+    A virtual machine charges its own pauses to the running thread, and they hit any number of
+    steps. Only a step that has too much to do is long each time.
+    """
+    least = time_steps(work())
+    for _ in range(RUNS_MAX - 1):
+        if max(least) >= sum(least) * SHARE_MAX:
+            least = list(map(min, least, time_steps(work()), strict=True))
+    assert max(least) < sum(least) * SHARE_MAX, f"step {least.index(max(least))} of {len(least)}"
 
 
 def test_snapshot_is_written_and_loaded_in_short_steps(store: KvStore) -> None:
     pieces: list[bytes] = []
-    longest, total = measure(pieces.append(piece) for piece in store.start_snapshot().slices())
-    assert longest < total * SHARE_MAX
-    loader = SnapshotLoader()
-    longest, total = measure(loader.feed(piece) for piece in pieces)
-    assert longest < total * SHARE_MAX
-    restored = loader.finish()
+    loaders: list[SnapshotLoader] = []
+
+    def write() -> Iterator[None]:
+        pieces.clear()
+        return map(pieces.append, store.start_snapshot().slices())
+
+    def load() -> Iterator[None]:
+        loaders[:] = [SnapshotLoader()]
+        return map(loaders[0].feed, pieces)
+
+    assert_short_steps(write)
+    assert_short_steps(load)
+    restored = loaders[0].finish()
     assert restored.status.key_count == KEYS
     restored.retire()
     _, whole = measure(frees(restored))
@@ -75,14 +100,10 @@ def test_snapshot_is_written_and_loaded_in_short_steps(store: KvStore) -> None:
 
 
 def test_sliced_reads_and_scans_run_in_short_steps(store: KvStore) -> None:
-    for steps in (
-        store.sliced((int(Opcode.KEYS), b"*7*")),
-        store.sliced((int(Opcode.COUNTKEYSINSLOT), 77)),
-        scan_pages(store, 1000),
-        scan_pages(store, 10**9),
-    ):
-        longest, total = measure(steps)
-        assert longest < total * SHARE_MAX
+    assert_short_steps(lambda: store.sliced((int(Opcode.KEYS), b"*7*")))
+    assert_short_steps(lambda: store.sliced((int(Opcode.COUNTKEYSINSLOT), 77)))
+    assert_short_steps(lambda: scan_pages(store, 1000))
+    assert_short_steps(lambda: scan_pages(store, 10**9))
 
 
 def test_writes_stay_cheap_during_a_snapshot(store: KvStore) -> None:
