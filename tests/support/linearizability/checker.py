@@ -14,9 +14,12 @@ operations. Four reductions shrink it without changing the answer:
 * A blind write whose value appears in no result can only be followed by another write. It is taken
   just before the next write, or left out if its outcome is unknown.
 
-The verdict is ok, illegal, or unknown if time or memory ran out; unknown counts as a failure. An
-illegal history is minimized: cut after the first unexplained result, without irrelevant reads, and
-with the longest order that explains everything before it.
+After a wrong early choice, the search may run out of time or memory among the orders of later
+unknown operations. It then starts again, and allows an order to take none of those, then one, and
+so on. If that finds no order either, the verdict is unknown, which counts as a failure.
+
+An illegal history is minimized: cut after the first unexplained result, without irrelevant reads,
+and with the longest order that explains everything before it.
 
 Sources: J. Wing, C. Gong, "Testing and verifying concurrent objects" (1993); G. Lowe, "Testing for
 linearizability" (2017); A. Horn, D. Kroening, "Faster linearizability checking via
@@ -26,6 +29,7 @@ P-compositionality" (2015).
 from __future__ import annotations
 
 import dataclasses
+import math
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
@@ -219,11 +223,25 @@ def _size(part: PartResult) -> int:
 def _check_part(model: Model, operations: Sequence[Operation], budget: Budget) -> PartResult:
     search = _Search(model, operations, budget)
     verdict = search.run()
+    if verdict is Verdict.UNKNOWN and (legal := _with_few_unknowns(model, operations, budget)):
+        return _part_result(model, legal, Verdict.OK, None, budget)
     # Pruning by later reads ends the search long before the real offender.
     if verdict is Verdict.ILLEGAL and search.beacons:
         search = _first_offence(model, operations, budget) or search
     offender = search.offender if verdict is Verdict.ILLEGAL else None
     return _part_result(model, search, verdict, offender, budget)
+
+
+def _with_few_unknowns(
+    model: Model, operations: Sequence[Operation], spent: Budget
+) -> _Search | None:
+    """Return a search that has found an order, within a second budget of the same size."""
+    budget = dataclasses.replace(spent, visited=0)
+    for count in range(sum(one.outcome is Outcome.UNKNOWN for one in operations)):
+        search = _Search(model, operations, budget, optional_max=count)
+        if (verdict := search.run()) is not Verdict.ILLEGAL:
+            return search if verdict is Verdict.OK else None
+    return None
 
 
 def _part_result(
@@ -337,6 +355,8 @@ class _Search:
         operations: The operations of one part, without refused ones.
         budget: May be shared with other searches.
         cut_us: Operations that return later are optional, but their results must still fit.
+        optional_max: How many optional operations an order may take. With such a limit, the
+            verdict `illegal` proves nothing.
 
     Attributes:
         operations: The relevant operations, in call order.
@@ -352,6 +372,7 @@ class _Search:
         budget: Budget,
         *,
         cut_us: int = FOREVER,
+        optional_max: float = math.inf,
     ) -> None:
         self.operations = sorted(
             # A read of unknown outcome has no result and no effect.
@@ -362,6 +383,7 @@ class _Search:
         self.offender: Operation | None = None
         self._model = model
         self._budget = budget
+        self._optional_max = optional_max
         self._calls = [one.called_us for one in self.operations]
         self._returns = [
             end_us if (end_us := _return_us(one)) <= cut_us else FOREVER for one in self.operations
@@ -518,6 +540,8 @@ class _Search:
                     continue
                 bit = 1 << position
                 taken = frame.taken | bit
+                if (taken & ~self._required).bit_count() > self._optional_max:
+                    continue
                 after = self._step(frame.number, position, self._window(taken, frame.limit_us))
                 # Skip an optional operation that changes nothing.
                 if after == frame.number and not self._required & bit:

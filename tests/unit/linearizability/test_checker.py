@@ -204,6 +204,22 @@ def test_one_sum_of_different_unknowns_is_not_taken_for_another(
     assert judge(*unknown, *reads, operation("get", 40, 41, result="7")).verdict is Verdict.ILLEGAL
 
 
+@pytest.mark.parametrize(("left", "verdict"), [("b", Verdict.OK), ("c", Verdict.UNKNOWN)])
+def test_a_wrong_first_choice_before_many_unknown_writes_is_undone(left, verdict) -> None:
+    """If "b" is left, "a" was pushed first, though it returned last. Nobody has pushed "c"."""
+    unknown = [
+        replace(operation("push", 20, 21, "left", str(n)), outcome=Outcome.UNKNOWN, result=None)
+        for n in range(9)
+    ]
+    pushes = [
+        operation("push", 0, 11, "right", "a", result=1),
+        operation("del", 0, 10, result=1),
+        operation("push", 0, 9, "right", "b", result=1),
+    ]
+    read = operation("lrange", 30, 31, 0, -1, result=(left,))
+    assert judge(*pushes, *unknown, read, configurations_a_part=300).verdict is verdict
+
+
 MIXES = {
     "register": ("get", "set"),
     "blind writes": ("get", "set", "set", "set", "set"),
