@@ -12,11 +12,11 @@ from raftkv.replica.event_loop import ThreadWorker
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.full_collection import FullCollector
 from raftkv.replica.runtime.gc_timer import GcTimer
-from raftkv.replica.runtime.malloc import free_heap_bytes, trim_heap
 from raftkv.replica.runtime.memory_release import SIZE_POLL_S, MemoryRelease
 from raftkv.server.diagnostics import process_memory
 from raftkv.server.diagnostics.memory_limit import MemoryLimits
 from raftkv.supervision.command_meter import CommandMeter
+from raftkv.system.malloc import free_heap_bytes, trim_heap
 
 # Walking a large, fragmented heap is slow, so it may take only this share of the time.
 _RECLAIM_SHARE = 0.005

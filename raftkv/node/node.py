@@ -44,7 +44,6 @@ from raftkv.replica.recovery import recover
 from raftkv.replica.replay import EntryFailedError, report_failed_entry, skip_advice
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.gc_timer import GcTimer
-from raftkv.replica.runtime.malloc import limit_arenas, trim_heap
 from raftkv.server.clients.client_eviction import clients_memory_possible
 from raftkv.server.listener import ClientListener
 from raftkv.storage.apply_marker import APPLYING, MARKER_NAME
@@ -54,6 +53,7 @@ from raftkv.storage.key_report import keys_in_use
 from raftkv.supervision.last_resort import LastResort, hang_limit_s
 from raftkv.supervision.stall_timer import ticking
 from raftkv.supervision.systemd import Notifier
+from raftkv.system.malloc import limit_arenas, trim_heap
 from raftkv.transport.credential_reload import RELOAD_POLL_S, CredentialReloader
 from raftkv.transport.fd_limit import clients_possible
 from raftkv.types.build import BUILD

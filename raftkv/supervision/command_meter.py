@@ -18,8 +18,8 @@ from raftkv.config.schema import Config
 from raftkv.kv.catalog.opcodes import Opcode
 from raftkv.kv.guard import GUARD, Baseline, Meter
 from raftkv.kv.state.system.settings import COMMAND_TIMEOUT, Settings, limit_in_force
-from raftkv.replica.runtime.malloc import trim_heap
 from raftkv.seams import Clock, Observer
+from raftkv.system.malloc import trim_heap
 
 # Resident memory, data segment and address space, in bytes.
 Sizes = tuple[int, int, int]

@@ -1,1 +1,1 @@
-"""Access to the operating system and the interpreter: files, threads, DNS and signals."""
+"""Access to the operating system and the interpreter: files, memory, threads, DNS and signals."""

@@ -32,6 +32,7 @@ from raftkv.gateway.password import PasswordFile
 from raftkv.gateway.resume.saved_state import VERSION
 from raftkv.gateway.server import CLIENTS_MAX_DEFAULT, Gateway, LoggingObserver
 from raftkv.supervision.systemd import Notifier
+from raftkv.system.malloc import trim_heap
 from raftkv.transport.fd_limit import clients_possible
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 _SETTLE_S = 1.0
 _RELOAD_S = 5.0
 _READINESS_S = 0.1
+_TRIM_S = 5.0
 
 _log = logging.getLogger("raftkv.gateway")
 
@@ -222,6 +224,13 @@ async def _load_later(metrics: str | None) -> None:
         _log.error("the installed program is incomplete: %s", error)
 
 
+async def _keep_trimming() -> None:
+    """Return the memory that a burst of large requests or replies has left in the heap."""
+    while True:
+        await asyncio.sleep(_TRIM_S)
+        trim_heap()
+
+
 def _inherited(parcels: list[socket.socket]) -> handover.Handover:
     """Return the clients of the previous process. Only one parcel can still hold any."""
     found = [one for one in map(handover.unpack, parcels) if not one.is_empty]
@@ -320,6 +329,7 @@ class _GatewayService:
                 await server.start(lambda: _inherited(parcels))
             stack.push_async_callback(server.close)
             stack.callback(asyncio.create_task(_load_later(metrics)).cancel)
+            stack.callback(asyncio.create_task(_keep_trimming()).cancel)
             # After SIGUSR2, the terminal or the pipe of the first start may be long gone.
             with contextlib.suppress(OSError):
                 if self._as_json:

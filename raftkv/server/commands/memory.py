@@ -7,10 +7,10 @@ store command (`kv.commands.generic`).
 
 from __future__ import annotations
 
-from raftkv.replica.runtime.malloc import trim_heap
 from raftkv.resp.encoder import Verbatim
 from raftkv.server.commands.context import CommandContext, NodeContext, help_handler
 from raftkv.server.diagnostics.process_memory import peak_bytes, resident_bytes
+from raftkv.system.malloc import trim_heap
 
 HELP = """MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
 DOCTOR

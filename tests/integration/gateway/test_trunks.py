@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import os
+import platform
 import re
 import socket
 import struct
@@ -193,6 +194,26 @@ def test_a_stopped_reader_a_huge_reply_and_a_flood_do_not_harm_other_clients(
     assert (stopped.read(), subscriber.read()[0]) == (value, b"message")
     assert len(trunks_of(node)) == 1
     assert process.metric("resumed_total") == 0
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc's allocator")
+def test_the_memory_of_a_burst_goes_back_to_the_system(node, process, connect):
+    def size_mib():
+        return psutil.Process(process.pid).memory_info().rss // MIB
+
+    first_mib, request = size_mib(), encode("ECHO", bytes(MIB))
+    # Once it has freed a large block, glibc takes smaller ones from its heap.
+    assert connect(process).call("ECHO", bytes(4 * MIB)) == bytes(4 * MIB)
+    wires = [connect(process) for _ in range(60)]
+    for wire in wires:
+        wire.send(request[:-2])
+    wait_until(lambda: size_mib() > first_mib + 30, "the requests arrive", details=size_mib)
+    # What lives on at the top of the heap keeps the heap from shrinking.
+    connect(process).send(request[:-2])
+    for wire in wires:
+        wire.send(request[-2:])
+        assert wire.read() == bytes(MIB)
+    wait_until(lambda: size_mib() < first_mib + 15, "the memory is returned", 30, details=size_mib)
 
 
 def test_a_gateway_whose_user_is_off_serves_nobody(node, process, connect):

@@ -15,7 +15,7 @@ from raftkv.encoding.byte_buffer import ByteAssembler
 PAGES_TOUCHED = """
 from resource import RUSAGE_SELF, getrusage
 from raftkv.encoding.byte_buffer import ByteAssembler
-from raftkv.replica.runtime.malloc import trim_heap
+from raftkv.system.malloc import trim_heap
 
 last = [b"x" * (65536 + number) for number in range(700)].pop()
 trim_heap()

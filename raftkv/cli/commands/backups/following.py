@@ -20,6 +20,7 @@ from raftkv.errors import ConfigError, RaftKvError
 from raftkv.kv.state.wall_time import to_log_time
 from raftkv.seams import DataKeys
 from raftkv.storage.encryption_keys import load_data_keys
+from raftkv.system.malloc import trim_heap
 
 # Time between two reports of the archive's progress to the cluster; each is a log entry.
 RECORD_S: Final = 30.0
@@ -74,6 +75,7 @@ class Following:
                 self._finish(reporter)
                 break
             if is_current or isinstance(outcome, Stalled):
+                trim_heap()
                 time.sleep(interval_s)
         return keys
 

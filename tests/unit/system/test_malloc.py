@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.replica.runtime import malloc
-from raftkv.replica.runtime.malloc import trim_heap
+from raftkv.system import malloc
+from raftkv.system.malloc import trim_heap
 
 _STATUS = Path("/proc/self/status")
 BLOCK = 4096
