@@ -12,8 +12,8 @@ that a leak in them adds up.
 
 No client may see an error, a wrong answer or a closed connection. Each job must run once, and each
 message must arrive once. The restored archive must equal the cluster. In a run of an hour or more,
-no process may keep growing, in memory or in its processor time for the same work. `gauges.html`
-in the report plots these, descriptors and latency.
+no process may keep growing, in memory or in its processor time relative to the clients'.
+`gauges.html` in the report plots these, descriptors and latency.
 
 Needs redis-py in PYTHON_OF_APPS, and BullMQ in NODE_MODULES_OF_TESTS.
 
@@ -94,9 +94,6 @@ class Soak(contextlib.ExitStack):
     def duty(self, name: str) -> str:
         return f"{name} as leader" if name == self.leader_id else name
 
-    def steps(self) -> int:
-        return sum(len(self.clients.lines(name)) for name in SENDERS)
-
     def wait_for_clients(self) -> None:
         self.clients.wait_for_progress([*BUSY, *SUBSCRIBERS, "runs"])
 
@@ -175,7 +172,7 @@ def run(script: Script) -> str:
         soak.start(script)
         cluster = soak.cluster
         directories = {node.id: Path(node.data_dir) for node in cluster.nodes}
-        gauges = Gauges(soak.pids, directories, soak.steps, soak.duty)
+        gauges = Gauges(soak.pids, directories, soak.clients.processor_s, soak.duty)
         threads.works.append(partial(gauges.sample_until, threads.ended))
         with threads:
             for fault in leader_faults.schedule(script, FAULTS):

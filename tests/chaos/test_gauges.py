@@ -27,14 +27,14 @@ def test_only_lasting_growth_is_reported(gauge, value_at, found):
     assert gauges.growth() == found
 
 
-def test_processor_time_is_divided_among_the_steps_since_the_last_sample():
-    steps = iter([500, 510, 510])
-    gauges = Gauges(lambda: {"n1": os.getpid()}, {}, steps.__next__, "{} as leader".format)
+def test_processor_time_is_compared_with_that_of_the_clients_since_the_last_sample():
+    clients_s = iter([500.0, 500.05, 500.05])
+    gauges = Gauges(lambda: {"n1": os.getpid()}, {}, clients_s.__next__, "{} as leader".format)
     gauges.sample()
     end_s = time.process_time() + 0.1
     while time.process_time() < end_s:
         pass
     gauges.sample()
     gauges.sample()
-    ((_, cost_us),) = gauges.series[PROCESSOR]["n1 as leader"]
-    assert cost_us >= 8000
+    ((_, percent),) = gauges.series[PROCESSOR]["n1 as leader"]
+    assert percent >= 160

@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+import psutil
+
 from tests.support.cluster.one_url import end_group
 from tests.support.cluster.processes import RealCluster
 from tests.support.cluster.production import ProductionCluster
@@ -83,6 +85,10 @@ class DefaultClients(Application):
         """Start a program that must run until the end."""
         interpreter = "node" if program.endswith(".js") else python
         self._processes.append(self.start(interpreter, _CLIENTS / program, *arguments))
+
+    def processor_s(self) -> float:
+        """Return the processor time that the launched programs have used."""
+        return sum(sum(psutil.Process(one.pid).cpu_times()[:2]) for one in self._processes)
 
     def lines(self, name: str) -> list[str]:
         """Return the complete lines of a record."""

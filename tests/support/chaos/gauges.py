@@ -16,9 +16,9 @@ import psutil
 MIB = 1 << 20
 SAMPLE_S = 5.0
 MEMORY, DESCRIPTORS, THREADS, DISK = "memory, MiB", "descriptors", "threads", "data on disk, MiB"
-PROCESSOR = "processor time for a client's step, us"
-# A gauge may grow by this factor, plus this much. The log is deleted in segments of 16 MiB, and
-# processor time varies with the machine's other work.
+# A ratio, because the speed of a shared machine can halve within an hour.
+PROCESSOR = "processor time, % of the clients'"
+# A gauge may grow by this factor, plus this much. The log is deleted in segments of 16 MiB.
 _ALLOWANCES = {
     MEMORY: (1.05, 4), DESCRIPTORS: (1.05, 4), THREADS: (1.05, 2), DISK: (1.05, 16),
     PROCESSOR: (1.2, 0),
@@ -39,7 +39,8 @@ class Gauges:
     Args:
         pids: Returns the id of each running process, by name.
         directories: The data directories, by the name of their process.
-        steps: Returns how many steps the clients have completed.
+        clients_s: Returns the processor time that clients have used, whose steps always need the
+            same work.
         duty: Returns the name under which the processor time of a process counts at present,
             because a leader has more work than a follower.
 
@@ -51,12 +52,13 @@ class Gauges:
         self,
         pids: Callable[[], Mapping[str, int]],
         directories: Mapping[str, Path],
-        steps: Callable[[], int] = int,
+        clients_s: Callable[[], float] = float,
         duty: Callable[[str], str] = str,
     ) -> None:
-        self._pids, self._directories, self._steps, self._duty = pids, directories, steps, duty
-        # By process id, the processor time and the clients' steps at the last sample.
-        self._used: dict[int, tuple[float, int]] = {}
+        self._pids, self._directories, self._duty = pids, directories, duty
+        self._clients_s = clients_s
+        # By process id, its processor time and that of the clients at the last sample.
+        self._used: dict[int, tuple[float, float]] = {}
         self.series: dict[str, dict[str, Series]] = defaultdict(lambda: defaultdict(list))
 
     def sample_until(self, ended: threading.Event) -> None:
@@ -64,17 +66,17 @@ class Gauges:
             self.sample()
 
     def sample(self) -> None:
-        steps, now_s = self._steps(), time.monotonic()
+        clients_s, now_s = self._clients_s(), time.monotonic()
         for name, pid in self._pids().items():
             # A fault may end the process, and a snapshot may delete files.
             with contextlib.suppress(psutil.Error, FileNotFoundError):
                 process = psutil.Process(pid)
                 used_s = sum(process.cpu_times()[:2])
-                before_s, steps_before = self._used.get(pid, (used_s, steps))
-                self._used[pid] = used_s, steps
-                if steps > steps_before:
-                    cost_us = (used_s - before_s) / (steps - steps_before) * 1e6
-                    self.series[PROCESSOR][self._duty(name)].append((now_s, cost_us))
+                before_s, clients_before_s = self._used.get(pid, (used_s, clients_s))
+                self._used[pid] = used_s, clients_s
+                if clients_s > clients_before_s:
+                    percent = 100 * (used_s - before_s) / (clients_s - clients_before_s)
+                    self.series[PROCESSOR][self._duty(name)].append((now_s, percent))
                 for gauge, value in self._read(name, process):
                     self.series[gauge][name].append((now_s, value))
 
