@@ -3,6 +3,7 @@
 Each scene ends with the checks of `tests.support.sim.jobs.record`.
 """
 
+import random
 from collections import Counter
 
 import pytest
@@ -178,9 +179,11 @@ def test_a_worker_that_has_waited_longer_than_a_session_lives_loses_no_job(run):
 
 
 def fill_disks(scene):
+    dice = random.Random(0)
     for node in scene.cluster.nodes.values():
         node.disk.capacity_bytes = node.disk.used_bytes
-    while ask(scene, "SET", "filler", bytes(10_000)) == b"OK":
+    # The filler grows and does not compress, so a snapshot makes no room.
+    while isinstance(ask(scene, "APPEND", "filler", dice.randbytes(10_000)), int):
         pass
     leader = scene.cluster.leader()
 

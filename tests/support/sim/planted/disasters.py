@@ -479,7 +479,7 @@ BUGS = {
     "backup behind": Bug(
         "a backup waits until the node has applied all that was committed",
         replacing(Backups, __init__=_without_catching_up),
-        _RESTORE, 78, "a_backup_has_all_that_was_committed",
+        _RESTORE, 244, "a_backup_has_all_that_was_committed",
     ),
     "follow any cluster": Bug(
         "`backup follow` refuses another cluster",
