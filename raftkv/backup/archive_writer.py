@@ -12,6 +12,7 @@ import contextlib
 import fcntl
 import itertools
 import os
+from bisect import bisect_right
 from collections.abc import Callable
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -149,6 +150,9 @@ class ArchiveWriter:
 
     def _enter(self, directory: Path) -> None:
         self.directory, self.files = directory, NewestFiles(directory, self._keys)
+        # The indexes of its bases, or None if they may have changed. Listing them in each step
+        # would cost more and more.
+        self._bases: list[int] | None = None
         if directory not in self._locks:
             self._locks[directory] = os.open(directory, os.O_RDONLY)
         try:
@@ -239,8 +243,10 @@ class ArchiveWriter:
     # ------------------------------------------------------------ bases
 
     def _newest_base_index(self, span: Span) -> int:
-        indexes = archive.indexes_of(self.directory, archive.BACKUP_PREFIX)
-        return max([span.base_index, *(one for one in indexes if one <= span.last_index)])
+        if self._bases is None:
+            self._bases = archive.indexes_of(self.directory, archive.BACKUP_PREFIX)
+        count = bisect_right(self._bases, span.last_index)
+        return max(span.base_index, self._bases[count - 1] if count else 0)
 
     @property
     def has_proved_base(self) -> bool:
@@ -250,12 +256,14 @@ class ArchiveWriter:
     def open_newest_base(self) -> Backup:
         """Open that base. Raises like `Backup`."""
         assert self.span is not None
+        self._bases = None
         index = self._newest_base_index(self.span)
         return open_base(self.directory, self._keys, self._cluster_id, index, self.span)
 
     def verify_newest(self, meanwhile: Callable[[], None]) -> BackupHeader:
         """Verify the proved base and the log after it; return its header. Raises like `Backup`."""
         assert self.span is not None
+        self._bases = None
         self._leave_touched_log()
         return self.files.verify(self._cluster_id, self.span, meanwhile)
 
@@ -268,12 +276,15 @@ class ArchiveWriter:
     ) -> BackupHeader:
         """Store the snapshot at `index`, unless `confirm` raises. Raises like `write_backup`."""
         path = self.directory / archive.file_name(archive.BACKUP_PREFIX, index)
-        with contextlib.suppress(FileExistsError), new_file(path, replace=False) as file:
-            header = write_backup(file, origin, next_block, self._keys)
-            self.expect_cluster(header.cluster_id)
-            confirm(header)
-            if not self._has_backup(header):
-                _set_aside(path)
+        try:
+            with contextlib.suppress(FileExistsError), new_file(path, replace=False) as file:
+                header = write_backup(file, origin, next_block, self._keys)
+                self.expect_cluster(header.cluster_id)
+                confirm(header)
+                if not self._has_backup(header):
+                    _set_aside(path)
+        finally:
+            self._bases = None
         return header
 
     def _has_backup(self, header: BackupHeader) -> bool:

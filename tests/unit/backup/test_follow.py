@@ -9,6 +9,7 @@ from io import BytesIO
 
 import pytest
 
+from raftkv.backup import archive
 from raftkv.backup.archive_writer import ArchiveWriter
 from raftkv.backup.backup_file import BackupReader, write_backup
 from raftkv.backup.create import create_stream
@@ -269,3 +270,14 @@ def test_a_received_snapshot_is_not_served_before_its_users_are_in_force():
         cluster, lambda slot: node.replica.snapshots.backups.read("reader", index, 0, slot)
     )
     assert isinstance(reply, bytes)
+
+
+def test_a_step_does_not_list_an_archive_that_grows_for_ever(tmp_path, monkeypatch):
+    cluster = started()
+    with contextlib.closing(ArchiveWriter(tmp_path, NO_KEYS)) as writer:
+        follower = ArchiveFollower(SimulatedNodes(cluster), writer, now_s=float, wall_ms=int)
+        for _ in range(3):
+            follower.step()
+        write(cluster)
+        monkeypatch.delattr(archive, "indexes_of")
+        assert follower.step().span.last_index == cluster.leader().replica.store.applied_index
