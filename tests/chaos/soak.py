@@ -193,7 +193,7 @@ def run(script: Script) -> str:
     if is_long:
         for gauge in (MEMORY, PROCESSOR):
             script.say(f"{gauge}, in the second quarter and in the last:")
-            for name, early, late in gauges.medians(gauge):
+            for name, early, late in gauges.averages(gauge):
                 script.say(f"  {name}: {early:.0f}, {late:.0f}")
         assert not gauges.growth(), "; ".join(gauges.growth())
     return (

@@ -23,7 +23,7 @@ _ALLOWANCES = {
     MEMORY: (1.05, 4), DESCRIPTORS: (1.05, 4), THREADS: (1.05, 2), DISK: (1.05, 16),
     PROCESSOR: (1.2, 0),
 }  # fmt: skip
-# Fewer samples have no meaningful medians. A node may have led only briefly.
+# Fewer samples have no meaningful averages. A node may have led only briefly.
 _SAMPLES_MIN = 100
 _WAITS_WINDOW_S = 30
 _COLORS = ("#3b7dd8", "#d8423b", "#2f9e55", "#d88a3b", "#8a4fd0", "#555", "#2aa", "#c6a", "#990")
@@ -89,8 +89,8 @@ class Gauges:
         if directory := self._directories.get(name):
             yield DISK, sum(path.stat().st_size for path in directory.rglob("*")) / MIB
 
-    def medians(self, gauge: str) -> Iterator[tuple[str, float, float]]:
-        """Yield each process with its medians in the second and the last quarter of the run.
+    def averages(self, gauge: str) -> Iterator[tuple[str, float, float]]:
+        """Yield each process with its averages in the second and the last quarter of the run.
 
         The first quarter does not count, because bounded buffers fill during that time.
         """
@@ -99,14 +99,14 @@ class Gauges:
                 continue
             values, quarter = [value for _, value in samples], len(samples) // 4
             early, late = values[quarter : 2 * quarter], values[-quarter:]
-            yield name, statistics.median(early), statistics.median(late)
+            yield name, _mean_of_middle_half(early), _mean_of_middle_half(late)
 
     def growth(self) -> list[str]:
         """Describe each gauge that has kept growing."""
         return [
             f"{name}: {gauge} grew from {early:.0f} to {late:.0f}"
             for gauge, (factor, allowance) in _ALLOWANCES.items()
-            for name, early, late in self.medians(gauge)
+            for name, early, late in self.averages(gauge)
             if late > factor * early + allowance
         ]
 
@@ -125,6 +125,12 @@ class Gauges:
             f'<body style="font: 13px system-ui"><h1>{html.escape(title)}</h1>{body}',
             encoding="utf-8",
         )
+
+
+def _mean_of_middle_half(values: list[float]) -> float:
+    """Ignore the samples of faults. A median would jump, as processor time has ticks of 10 ms."""
+    quarter = len(values) // 4
+    return statistics.mean(sorted(values)[quarter : len(values) - quarter])
 
 
 def _chart(title: str, lines: Mapping[str, Series]) -> str:
