@@ -155,13 +155,15 @@ class SimNetwork:
         return sorted(other for pair in self._links if name in pair for other in pair - {name})
 
     def _announce(self, link: _Link, here: str, there: str, hello: PeerHello) -> None:
+        def tell() -> None:
+            if server := self.servers.get(here):
+                server.link_changed(NodeId(there), is_up=True)
+            self.nodes[here].replica.peers.peer_up(NodeId(there), hello)
+
         def up() -> None:
             if self._links.get(self._pair(here, there)) is link and self.nodes[here].alive:
                 link.announced.add((there, here))
-                node = self.nodes[here]
-                if server := self.servers.get(here):
-                    server.link_changed(NodeId(there), is_up=True)
-                node.guarded(lambda: node.replica.peers.peer_up(NodeId(there), hello))
+                self.nodes[here].guarded(tell)
 
         # Nothing may arrive on the link before it is announced.
         at = self.world.now_ms + self.world.random.uniform(0.05, 2)
