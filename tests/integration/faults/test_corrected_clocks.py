@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.replica.clock.wall_clocks import FAR_MS
 from raftkv.replica.writes.wall_offset import AGREED_MS
 from tests.support.cases import rest_long
 from tests.support.cluster.fake_clocks import WallClocks
@@ -23,6 +24,12 @@ SLACK_S = 3
 
 def real_s() -> float:
     return time.time_ns() / 1e9
+
+
+def lag_ms(node: ClusterNode) -> float:
+    """Return how far the cluster's time is behind the real time, at most."""
+    stamp_ms = int(node.call("XADD", "stamps", "*", "f", "v").split(b"-")[0])
+    return real_s() * 1000 - stamp_ms
 
 
 def ttl_of_a_new_deadline(node: ClusterNode, now_s: float) -> int:
@@ -67,6 +74,9 @@ def test_a_wrong_clock_on_the_leader_changes_nothing(tmp_path: Path, is_one_down
         clocks = WallClocks(cluster)
         cluster.start()
         leader = cluster.wait_for_leader()
+        # The first leader takes its time from the votes. If they were slow, a step is still due.
+        cluster.wait_until(lambda: lag_ms(leader) < FAR_MS, "the cluster's time is right")
+        offset_ms = leader.info("raft")["raft_wall_offset_ms"]
         if is_one_down:
             next(node for node in cluster.nodes if node is not leader).kill()
         for error_s in (HOUR_S, -HOUR_S):
@@ -77,7 +87,7 @@ def test_a_wrong_clock_on_the_leader_changes_nothing(tmp_path: Path, is_one_down
                 assert ttl_s == pytest.approx(TTL_S, abs=SLACK_S)
             warned = [node for node in cluster.running if node.info("raft")["raft_clock_warning"]]
             assert warned == [leader]
-        assert leader.info("raft")["raft_wall_offset_ms"] == "0"
+        assert leader.info("raft")["raft_wall_offset_ms"] == offset_ms
 
 
 @pytest.mark.long
