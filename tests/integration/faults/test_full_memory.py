@@ -161,7 +161,8 @@ def test_a_full_node_says_so_and_answers_a_resent_write_with_its_result(tmp_path
         assert node.call("INCR", "n") == 2
 
 
-SMALL_NODE_BYTES = 140 * MIB
+# An empty node takes about 90 MiB. This leaves room for the keys that the test starts with.
+SMALL_NODE_BYTES = 165 * MIB
 CALL = "return redis.call(unpack(ARGV))"
 ENTRIES, GROUPS = 5000, 40
 
@@ -222,6 +223,7 @@ def test_nothing_that_is_accepted_after_oom_fills_a_node(tmp_path, via, count, r
             for first in range(0, count, 500):
                 pairs = [word for n in range(first, first + 500) for word in (n, "v")]
                 wire.pipeline([("MSET", *pairs), ("HSET", "hash", *pairs)])
+            assert wire.call("RPUSH", "q", JOB) == 1, "the nodes are full too early"
             while str(wire.pipeline([("RPUSH", "q", JOB)] * 10)[0]) != OUT_OF_MEMORY:
                 pass
             refused = [
