@@ -173,7 +173,9 @@ def test_subscribers_are_closed_without_durable_pubsub(tmp_path: Path) -> None:
     options = "--seed 5900002 --faults 2 --only kill --no-durable-pubsub"
     code, last = run_subscribers(tmp_path, options)
     assert code == 1
-    assert re.search(r" [1-9]\d* errors or closed connections", last), last
+    # Some subscribers also end, if a node tells them that messages were lost.
+    (errors,) = tmp_path.glob("*/records/errors")
+    assert "listen-resp2: reconnected" in errors.read_text(), last
 
 
 @pytest.mark.long
