@@ -279,7 +279,7 @@ def test_a_client_is_closed_if_it_has_lost_its_session_or_login(node, start, con
             node.call("RAFT", "GATEWAY", "CLOSE", *range(max(newest - 500, 1), newest))
         node.call("LPUSH", "jobs", "a")
         gateway.resume()
-    assert wire.read_to_end().startswith(b"-UNKNOWN")
+    assert is_closed(wire), "the wait took no job, so an error would only stop the worker"
     assert node.call("LLEN", "jobs") == 1
 
 
