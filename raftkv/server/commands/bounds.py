@@ -24,7 +24,7 @@ GUARDED: Final = frozenset(
     )
 )
 # The memory that a command may need for each argument, and for each byte of one.
-_ARGUMENT_BYTES: Final = 1280
+_ARGUMENT_BYTES: Final = 1408
 _COPIES: Final = 6
 # Below every limit, so that a usual command is not compared with any.
 _FREE_BYTES: Final = 32 * 1024
