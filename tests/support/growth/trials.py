@@ -249,7 +249,8 @@ def _large_cases() -> Iterator[Trial]:
         bench.load("DEL k new b2", "SELECT 1", "DEL k", "SELECT 0", "COPY a k")
         values = {
             "{digest}": [digest_of(source)],
-            "{days}": [b"day:%d" % (1 + day) for day in range(size // 100)],
+            # Each is repeated, so that even the smaller union is too large to be remembered.
+            "{days}": [b"day:%d" % (1 + day) for day in range(size // 100)] * 4,
         }
         if "{digest}" in line:
             bench.load((b"SCRIPT", b"LOAD", source))
