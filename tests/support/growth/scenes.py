@@ -263,7 +263,8 @@ SCENES = {
         _number("DBSIZE"),
         first=(INDEX,),
         shared=((b"HSET", b"doc:{n}", b"f", b"f{n}", b"t", b"some w{n}", b"v", VECTOR),),
-        linear="FT.DROPINDEX",
+        # The cursor holds a row for each document, and its deletion frees them in steps.
+        linear="FT.DROPINDEX FT.CURSOR|DEL",
         ended_by=f"{_FLUSHES} FT.DROPINDEX",
     ),
     "indexes": Scene(

@@ -183,7 +183,8 @@ def _in_scenes() -> Iterator[Trial]:
         linear, ending = scene.linear.split(), scene.ended_by.split()
         for case in _examples():
             row, label = case.row, _label(case.words)
-            may_grow = row.name in linear or bool(_OVER_ALL_STATE.match(label))
+            is_linear = row.name in linear or "|".join(label.split()[:2]) in linear
+            may_grow = is_linear or bool(_OVER_ALL_STATE.match(label))
             yield Trial(
                 setting, row, label, partial(_with_keys, case), may_grow, row.name in ending
             )
