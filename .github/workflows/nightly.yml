@@ -10,8 +10,9 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     strategy:
+      fail-fast: false
       matrix:
-        step: [long]
+        step: [long-chaos, long-integration, long-deploy, long-others]
     steps:
       - uses: actions/checkout@v7
         with:
