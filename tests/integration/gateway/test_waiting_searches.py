@@ -47,6 +47,10 @@ def load(client, count):
         pipeline.execute()
 
 
+def is_built(client, name):
+    return not int(client.ft(name).info()["indexing"])
+
+
 def total(reply):
     return reply[b"total_results"] if isinstance(reply, dict) else reply[0]
 
@@ -113,12 +117,16 @@ def test_searches_do_not_fail_in_a_bulk_load_a_crowd_a_change_of_schema_or_a_res
         create(client, "first")
         client.execute_command("FT.ALIASADD", "books", "first")
         load(client, 10)
+        # The leader slows down writers only for an index that is built.
+        cluster.wait_until(lambda: is_built(client, "first"), "the empty index is built")
         with busy_process(), busy_process(), searching(gateway.app_url, "bulk load"):
             load(client, 30_000)
         with searching(gateway.app_url, "64 searchers", clients=64):
             time.sleep(15)
         with searching(gateway.app_url, "change of schema"):
             create(client, "second")
+            # Three builds on one machine can outlast the gateway's deadline.
+            cluster.wait_until(lambda: is_built(client, "second"), "the new index is built", 300)
             assert total(client.execute_command("FT.SEARCH", "second", "*")) == 30_000
             client.execute_command("FT.ALIASUPDATE", "books", "second")
             client.execute_command("FT.DROPINDEX", "first")
