@@ -174,6 +174,7 @@ def test_subscribers_are_closed_without_durable_pubsub(tmp_path: Path) -> None:
     code, last = run_subscribers(tmp_path, options)
     assert code == 1
     # Some subscribers also end, if a node tells them that messages were lost.
+    assert re.search(r" [1-9]\d* errors or closed connections|did not go on.*reconnected", last)
     (errors,) = tmp_path.glob("*/records/errors")
     assert "listen-resp2: reconnected" in errors.read_text(), last
 

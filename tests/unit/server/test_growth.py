@@ -20,7 +20,7 @@ REFUSED = {
     *("RAFT|MEMBER", "RAFT|TRANSFER", "RAFT|KILL", "RAFT|MOVER"),
 }
 SAMPLE = (
-    r"many arguments: (ACL SETUSER other <[~&]|COMMAND GETKEYSANDFLAGS DEL|SUBSCRIBE)"
+    r"many arguments: (ACL SETUSER other <[~&]|COMMAND GETKEYSANDFLAGS DEL|P?SUBSCRIBE)"
     r"|own channels: (SUBSCRIBE k|PING)"
     r"|own patterns: PUBSUB NUMPAT"
     r"|connections: CLIENT KILL <"
